@@ -29,7 +29,6 @@ impl Dialect {
         }
     }
 
-    #[must_use]
     pub const fn as_str(self) -> &'static str {
         match self {
             Self::Structured => "protocol 2",
@@ -127,13 +126,11 @@ impl Case {
     pub const ALL: &'static [Self] = Self::VARIANTS;
 
     /// The stable name. Names are added, never changed.
-    #[must_use]
     pub fn name(self) -> &'static str {
         self.into()
     }
 
     /// What the router must do to pass.
-    #[must_use]
     pub fn expected(self) -> &'static str {
         self.get_message().unwrap_or_default()
     }
@@ -151,7 +148,6 @@ impl Case {
     }
 
     /// Why the case does not apply to a router with this protocol and transport; `None` if it does.
-    #[must_use]
     pub(super) const fn not_applicable_reason(self, dialect: Dialect, scheme: Scheme) -> Option<&'static str> {
         if self.is_about_signatures() && matches!(scheme, Scheme::Plain) {
             return Some("lists are not signed over plain text");

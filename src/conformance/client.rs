@@ -87,7 +87,6 @@ impl FakeRouter {
 }
 
 /// The hello of a router that speaks every protocol, holds no list and has no capabilities.
-#[must_use]
 pub fn hello(router_id: &str) -> Hello {
     Hello {
         router_id: router_id.to_owned(),
@@ -98,7 +97,6 @@ pub fn hello(router_id: &str) -> Hello {
 }
 
 /// Acknowledges a list without judging it. For a list of protocol 1, which has another encoding, it states no version.
-#[must_use]
 pub fn acknowledgement(update: &ListUpdate) -> Ack {
     let list = ControllerList::decode(update.list.clone()).ok();
     Ack {

@@ -102,7 +102,6 @@ pub enum RunError {
 }
 
 impl RunError {
-    #[must_use]
     pub fn hint(&self) -> String {
         match self {
             Self::Listen(..) => "choose another address with --listen".to_owned(),

@@ -17,7 +17,6 @@ pub enum Outcome {
 
 impl Outcome {
     /// The result as the table shows it.
-    #[must_use]
     pub const fn as_str(self) -> &'static str {
         match self {
             Self::Pass => "pass",
@@ -63,12 +62,10 @@ pub struct Report {
 
 impl Report {
     /// Whether no case failed.
-    #[must_use]
     pub fn conforms(&self) -> bool {
         self.count(Outcome::Fail) == 0
     }
 
-    #[must_use]
     pub fn count(&self, outcome: Outcome) -> usize {
         self.findings
             .iter()
@@ -76,7 +73,6 @@ impl Report {
             .count()
     }
 
-    #[must_use]
     pub fn junit(&self) -> String {
         let skipped = self.count(Outcome::Skipped) + self.count(Outcome::NotApplicable);
         let took: Duration = self.findings.iter().map(|finding| finding.took).sum();

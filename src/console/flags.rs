@@ -119,7 +119,6 @@ impl Reach {
     }
 
     /// The `--timeout`, or `default` if it was not given.
-    #[must_use]
     pub fn deadline_or(&self, default: Duration) -> Duration {
         self.time_limit().unwrap_or(default)
     }

@@ -97,7 +97,6 @@ pages! {
 }
 
 /// The page with this topic or file name. A file name may lack its `.md`, or begin with its folder.
-#[must_use]
 pub fn find(name: &str) -> Option<&'static Page> {
     let file = name.rsplit('/').next().unwrap_or(name);
     let stem = file.strip_suffix(".md").unwrap_or(file);

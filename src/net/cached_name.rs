@@ -40,7 +40,6 @@ struct LookUp {
 }
 
 impl CachedName {
-    #[must_use]
     pub fn new(resolver: &Resolver, name: String) -> Self {
         Self {
             server: ServerName::new(resolver, name.clone()),

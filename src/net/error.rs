@@ -52,7 +52,6 @@ pub enum DialError {
 
 impl DialError {
     /// The furthest stage that any attempt reached.
-    #[must_use]
     pub fn stage(&self) -> Stage {
         match self {
             Self::Unsupported(_) => Stage::Connect,
@@ -66,7 +65,6 @@ impl DialError {
     }
 
     /// Whether the process at any address [hangs](AddressFailure::hangs).
-    #[must_use]
     pub fn hangs(&self) -> bool {
         matches!(self, Self::Unreached { failures, .. } if failures.iter().any(|failure| failure.hangs))
     }

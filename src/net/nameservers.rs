@@ -123,7 +123,6 @@ impl HostLookup {
 
 impl Resolver {
     /// The resolver of this process, which reads the hosts file and `resolv.conf`.
-    #[must_use]
     pub fn system() -> &'static Self {
         static HOST: LazyLock<Resolver> =
             LazyLock::new(|| Resolver::new(Arc::new(HostLookup::default()), Duration::from_millis(RESOLVE_MS_MAX)));

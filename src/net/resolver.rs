@@ -156,7 +156,6 @@ struct Inner {
 
 impl Resolver {
     /// Creates a resolver that looks names up with `lookup`, each for at most `within`.
-    #[must_use]
     pub fn new(lookup: Arc<dyn Lookup>, within: Duration) -> Self {
         let slots = Arc::new(Semaphore::new(LOOKUPS_MAX));
         Self(Arc::new(Inner {

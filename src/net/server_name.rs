@@ -37,7 +37,6 @@ pub struct ServerName {
 
 impl ServerName {
     /// The host of an endpoint, with the resolver of this process; `None` for an IP address.
-    #[must_use]
     pub fn of(endpoint: &Endpoint) -> Option<Self> {
         let is_name = endpoint.address().is_none();
         is_name.then(|| Self::new(Resolver::system(), endpoint.name_to_resolve()))
@@ -70,7 +69,6 @@ impl ServerName {
 
     /// The addresses of the last successful look-up, however old it is. If there was none, they are the addresses that
     /// `connect` has remembered for the same name, if any.
-    #[must_use]
     pub fn known(&self) -> Vec<IpAddr> {
         if is_localhost(&self.name) {
             return self.resolver.resolve(&self.name).borrow().addresses.clone();
@@ -82,7 +80,6 @@ impl ServerName {
     }
 
     /// Says where the name leads, for the message of a failed connection; `None` if it has never resolved.
-    #[must_use]
     pub fn resolution(&self) -> Option<String> {
         let mut addresses = self.known();
         // Controllers compare their messages, and a nameserver may rotate its answers.
@@ -113,7 +110,6 @@ impl ServerName {
 
     /// Why the name does not resolve; `None` if the last look-up found an address, or none has ended yet. The call
     /// counts as a use.
-    #[must_use]
     pub fn unresolved(&self) -> Option<Unresolved> {
         self.in_use().unresolved.lock().clone()
     }

@@ -111,7 +111,6 @@ pub enum InvalidSettings {
 
 impl NodeSettings {
     /// Settings with the default timing, and without addresses.
-    #[must_use]
     pub fn new(name: ControllerName, id: Option<ControllerId>, bootstrap: Bootstrap) -> Self {
         Self {
             name,

@@ -120,7 +120,6 @@ impl Entry {
 
 impl SessionRegistry {
     /// Creates an empty registry.
-    #[must_use]
     pub fn new(telemetry: Telemetry) -> Arc<Self> {
         Arc::new(Self {
             telemetry,
@@ -157,7 +156,6 @@ impl SessionRegistry {
 
     /// Returns the controllers and endpoints in use and the past failures, for the next choice of a candidate. It also
     /// forgets expired aliases.
-    #[must_use]
     pub fn circumstances(&self) -> Circumstances {
         let mut inner = self.inner.lock();
         let now = Instant::now();
@@ -240,7 +238,6 @@ impl SessionRegistry {
 
     /// Whether the last connection attempt to this endpoint failed, or its controller offers no list that the router
     /// accepts.
-    #[must_use]
     pub fn is_unreachable(&self, endpoint: &Endpoint) -> bool {
         self.inner.lock().unreachable.contains(endpoint)
     }
@@ -349,13 +346,11 @@ pub struct Reservation {
 
 impl Reservation {
     /// Address of the candidate.
-    #[must_use]
     pub const fn endpoint(&self) -> &Endpoint {
         &self.candidate.endpoint
     }
 
     /// How the router knows the address.
-    #[must_use]
     pub const fn tier(&self) -> Tier {
         self.candidate.tier
     }
@@ -395,7 +390,6 @@ impl Reservation {
     }
 
     /// Whether a newer session of this router uses the same controller.
-    #[must_use]
     pub fn is_displaced(&self) -> bool {
         self.displaced.is_cancelled()
     }

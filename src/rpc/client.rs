@@ -127,7 +127,6 @@ impl AdminClient {
     }
 
     /// Creates a client for requests that a controller forwards. It connects when it sends its first request.
-    #[must_use]
     pub fn forwarding(endpoints: &[Endpoint], security: Security) -> Self {
         Self {
             targets: endpoints.iter().cloned().map(Target::Endpoint).collect(),
@@ -182,7 +181,6 @@ impl AdminClient {
     }
 
     /// The credentials that it connects with.
-    #[must_use]
     pub const fn security(&self) -> &Security {
         &self.security
     }

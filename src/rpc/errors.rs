@@ -152,7 +152,6 @@ pub const OUTDATED_INVITATION: &str = "outdated_invitation";
 impl EnrolmentError {
     /// Stable code for metrics. The client may receive a less specific one. New ones are added; existing ones never
     /// change.
-    #[must_use]
     pub fn code(&self) -> &'static str {
         match self {
             Self::Invalid { .. } => "invalid",

@@ -37,7 +37,6 @@ pub enum RouterState {
 impl RouterState {
     pub const NAMES: &[&str] = <Self as strum::VariantNames>::VARIANTS;
 
-    #[must_use]
     pub const fn of(router: &RouterStatus) -> Self {
         if router.banned {
             Self::Banned
@@ -56,7 +55,6 @@ impl RouterState {
         }
     }
 
-    #[must_use]
     pub fn as_str(self) -> &'static str {
         self.into()
     }
@@ -64,7 +62,6 @@ impl RouterState {
 
 /// Whether a router meets the filter's conditions on its id and its labels. `label` returns the value of a label. An
 /// empty text or a 0 in the filter is no condition.
-#[must_use]
 pub fn matches_name<'a>(filter: &RouterFilter, id: &str, label: impl Fn(&str) -> Option<&'a str>) -> bool {
     id.starts_with(&filter.id_prefix)
         && id.contains(&filter.id_contains)
@@ -72,7 +69,6 @@ pub fn matches_name<'a>(filter: &RouterFilter, id: &str, label: impl Fn(&str) ->
 }
 
 /// Whether a router meets the other conditions. `silent_ms` is the time for which it has certainly not been heard.
-#[must_use]
 pub fn matches_status(filter: &RouterFilter, router: &RouterStatus, silent_ms: u64) -> bool {
     let is = |wanted: &str, actual: &str| wanted.is_empty() || wanted == actual;
     is(&filter.held, &router.held)
@@ -172,7 +168,6 @@ impl RouterCounts {
     }
 
     /// The caller adds the committed list, and which controller responds.
-    #[must_use]
     pub fn summary(self) -> RouterSummary {
         let mut by_controller = Vec::new();
         for (controller, lists) in self.controllers {
@@ -195,7 +190,6 @@ impl RouterCounts {
     }
 }
 
-#[must_use]
 pub fn summarize(routers: impl Iterator<Item = RouterStatus>) -> RouterSummary {
     let mut counts = RouterCounts::default();
     for router in routers {

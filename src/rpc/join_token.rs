@@ -29,7 +29,6 @@ pub const SECRET_BYTES: usize = 32;
 pub struct Secret([u8; SECRET_BYTES]);
 
 impl Secret {
-    #[must_use]
     pub const fn new(bytes: [u8; SECRET_BYTES]) -> Self {
         Self(bytes)
     }

@@ -21,7 +21,6 @@ pub struct ReadinessFacts<'a> {
     pub with_tcp_check: BTreeSet<String>,
 }
 
-#[must_use]
 pub const fn result_of(trial: &AddressTrial) -> MajorityResult {
     match trial {
         AddressTrial { connects: false, .. } | AddressTrial { silent: true, .. } => MajorityResult::NoResponse,
@@ -33,7 +32,6 @@ pub const fn result_of(trial: &AddressTrial) -> MajorityResult {
 impl ReadinessFacts<'_> {
     /// Decides whether the server at `address` is ready in the services that list it. `policy` says what it has to be
     /// ready for. The result has no obstacle if the server is ready.
-    #[must_use]
     pub fn answer(&self, address: &str, policy: ReadinessPolicy) -> ServerReadiness {
         let mut names = Vec::new();
         let mut reports = Vec::new();

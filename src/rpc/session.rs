@@ -146,7 +146,6 @@ pub enum Farewell {
 }
 
 impl LiveSession {
-    #[must_use]
     pub fn new(
         router: RouterId,
         boot: Option<BootId>,
@@ -213,7 +212,6 @@ impl LiveSession {
     }
 
     /// Time since the router's last message.
-    #[must_use]
     pub fn silence(&self) -> Duration {
         self.facts.lock().heard.elapsed()
     }
@@ -231,7 +229,6 @@ impl LiveSession {
     }
 
     /// The reason why this session ends, once it has to.
-    #[must_use]
     pub fn ending(&self) -> Option<Farewell> {
         self.requests.lock().farewell
     }

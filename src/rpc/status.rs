@@ -47,7 +47,6 @@ const ALLOW: &str = "if its certificate was stolen, get a new one (`pilothouse h
 
 /// Creates a status from a code, a stable reason, a message and a hint. The hint is empty if the message already says
 /// what to do.
-#[must_use]
 pub fn refusal(code: Code, reason: &str, message: impl Into<String>, hint: &str) -> Status {
     let mut metadata = MetadataMap::new();
     for (key, text) in [(REASON, reason), (HINT, hint)] {
@@ -67,19 +66,16 @@ pub fn refusal(code: Code, reason: &str, message: impl Into<String>, hint: &str)
 }
 
 /// The stable reason of a status; `None` if the status does not come from Pilothouse.
-#[must_use]
 pub fn reason_of(status: &Status) -> Option<&str> {
     status.metadata().get(REASON).and_then(|value| value.to_str().ok())
 }
 
 /// The hint of a status; `None` if it has none, as when its message already says what to do.
-#[must_use]
 pub fn hint_of(status: &Status) -> Option<&str> {
     status.metadata().get(HINT).and_then(|value| value.to_str().ok())
 }
 
 /// Creates a status for an error that ends by itself. The message and the metadata state when the client may try again.
-#[must_use]
 pub fn temporary_refusal(reason: &str, message: &str, retry_after_ms: u64) -> Status {
     let hint = format!("try again in {retry_after_ms} ms");
     let mut status = refusal(Code::ResourceExhausted, reason, message, &hint);
@@ -88,14 +84,12 @@ pub fn temporary_refusal(reason: &str, message: &str, retry_after_ms: u64) -> St
 }
 
 /// The time after which the client may try again; `None` if the status does not state it.
-#[must_use]
 pub fn retry_after_of(status: &Status) -> Option<Duration> {
     let text = status.metadata().get(RETRY_AFTER)?.to_str().ok()?;
     text.parse().ok().map(Duration::from_millis)
 }
 
 /// Splits a message from the hint that it ends with.
-#[must_use]
 pub fn message_and_hint(message: &str, hint: Option<&str>) -> (String, String) {
     let hint = hint.unwrap_or_default();
     let words = message
@@ -107,14 +101,12 @@ pub fn message_and_hint(message: &str, hint: Option<&str>) -> (String, String) {
 
 impl RegisterError {
     /// Wraps an error of the leader.
-    #[must_use]
     pub fn passed(status: &Status) -> Self {
         Self::Forwarded(ForwardedError::of(status))
     }
 }
 
 impl ForwardedError {
-    #[must_use]
     pub fn of(status: &Status) -> Self {
         let reason = reason_of(status).unwrap_or("refused").to_owned();
         let (message, hint) = message_and_hint(status.message(), hint_of(status));
@@ -141,17 +133,14 @@ impl From<NotServing> for Status {
 }
 
 /// Whether a controller has refused because it is still catching up, which usually ends in a moment.
-#[must_use]
 pub fn is_not_ready(status: &Status) -> bool {
     reason_of(status) == Some(not_serving_reason(NotServing::NotReady))
 }
 
-#[must_use]
 pub fn not_serving_reason(why: NotServing) -> &'static str {
     why.into()
 }
 
-#[must_use]
 pub const fn not_serving_hint(why: NotServing) -> &'static str {
     match why {
         NotServing::NotReady => "try another controller, or this one again in a moment",

@@ -26,27 +26,23 @@ pub enum Respondent {
 
 impl Respondent {
     /// Stable code. New ones are added; existing ones never change.
-    #[must_use]
     pub fn as_str(self) -> &'static str {
         self.into()
     }
 
     /// The role with this code; [`Respondent::Unstated`] if it is unknown.
-    #[must_use]
     pub fn from_name(name: &str) -> Self {
         name.parse().unwrap_or(Self::Unstated)
     }
 
     /// Whether the controller is the leader, or has contact with it. A follower's response may still lack the latest
     /// changes.
-    #[must_use]
     pub const fn is_current(self) -> bool {
         matches!(self, Self::Follower | Self::Leader)
     }
 
     /// A warning that the response of this controller may be outdated; `None` for the leader, and for an unstated role.
     /// `leader_heard_ms` is the time since the controller's last contact with a leader, or `None` if it had none.
-    #[must_use]
     pub fn warning(self, controller: Option<u64>, leader_heard_ms: Option<u64>) -> Option<String> {
         let who = match controller {
             None | Some(0) => "the controller that responded".to_owned(),

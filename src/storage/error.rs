@@ -296,7 +296,6 @@ pub enum LogError {
 
 impl LogError {
     /// What is missing or damaged, without the remedy; `None` for other errors.
-    #[must_use]
     pub fn damage(&self) -> Option<String> {
         Some(match self {
             Self::Damaged { what, reason } => format!("{what} is damaged ({reason})"),
@@ -380,7 +379,6 @@ pub enum SnapshotError {
 impl SnapshotError {
     /// Whether the cause is only a lack of disk space or of file descriptors. Nothing is damaged then, and a later
     /// attempt may succeed.
-    #[must_use]
     pub fn is_transient(&self) -> bool {
         match self {
             Self::DiskFull { .. } => true,

@@ -17,13 +17,11 @@ type Hook = dyn Fn(&dyn std::error::Error) + Send + Sync;
 
 impl OnFatal {
     /// Logs the error and exits.
-    #[must_use]
     pub fn exit() -> Self {
         Self::exit_after(|| {})
     }
 
     /// Logs the error, calls `last`, and exits.
-    #[must_use]
     pub fn exit_after(last: impl Fn() + Send + Sync + 'static) -> Self {
         Self::call(move |error| {
             tracing::error!(error = %error, "stopping: cannot read or write the log or a snapshot");
@@ -33,7 +31,6 @@ impl OnFatal {
     }
 
     /// Calls `hook` instead of exiting.
-    #[must_use]
     pub fn call(hook: impl Fn(&dyn std::error::Error) + Send + Sync + 'static) -> Self {
         Self(Arc::new(hook))
     }

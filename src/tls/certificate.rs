@@ -53,7 +53,6 @@ pub struct Leaf {
 
 impl Leaf {
     /// When the certificate was issued, in Unix seconds. Our issuers back-date certificates by [`CLOCK_SKEW`].
-    #[must_use]
     pub fn made_s(&self) -> u64 {
         u64::try_from(self.not_before)
             .unwrap_or(0)
@@ -161,7 +160,6 @@ pub(super) fn unix_time(seconds: i64) -> UnixTime {
 }
 
 /// The validity of any certificate (DER); `None` if it is not readable.
-#[must_use]
 pub fn validity(der: &[u8]) -> Option<Validity> {
     let (_, certificate) = X509Certificate::from_der(der).ok()?;
     let validity = certificate.validity();

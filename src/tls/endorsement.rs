@@ -143,7 +143,6 @@ impl Credentials {
 
 impl CredentialStore {
     /// The controllers whose endorsements of `list` are valid now, and the rejected endorsements with the reason.
-    #[must_use]
     pub fn signers(
         &self,
         list: &[u8],

@@ -29,7 +29,6 @@ const STEPS: [(i64, i64); 4] = [(DAY_S, 12), (7 * DAY_S, 6), (30 * DAY_S, 3), (i
 
 impl Validity {
     /// How close the end is at `now`, in Unix seconds.
-    #[must_use]
     pub fn expiry(self, now: i64) -> Expiry {
         let left_s = self.not_after.saturating_sub(now);
         if left_s <= 0 {

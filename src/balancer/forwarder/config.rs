@@ -52,19 +52,16 @@ pub struct Forward {
 
 impl Forward {
     /// Where clients connect.
-    #[must_use]
     pub const fn listen(&self) -> SocketAddr {
         self.listen
     }
 
     /// The service whose servers get the clients.
-    #[must_use]
     pub const fn service(&self) -> &ServiceName {
         &self.service
     }
 
     /// The service and the address, for an operator.
-    #[must_use]
     pub fn name(&self) -> String {
         format!("{} on {}", self.service, self.listen)
     }
@@ -91,7 +88,6 @@ impl Forward {
 impl ForwardFile {
     /// Where clients connect; `None` if `listen` is malformed.
     #[doc(hidden)]
-    #[must_use]
     pub fn address(&self) -> Option<SocketAddr> {
         let port = self.listen.strip_prefix("localhost:").unwrap_or(&self.listen);
         let on_loopback = port.parse::<u16>().map(|port| (Ipv4Addr::LOCALHOST, port).into());

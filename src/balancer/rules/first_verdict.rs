@@ -44,7 +44,6 @@ pub struct DialSchedule {
 
 impl DialSchedule {
     /// The dial that clients have asked for, until it has failed.
-    #[must_use]
     pub const fn pending(&self) -> Option<SharedDial> {
         self.pending
     }
@@ -90,7 +89,6 @@ impl DialSchedule {
 ///
 /// Two kinds of view do not end the wait. A controller that has just started only says that the service has a primary.
 /// And the name of a new server can arrive before the list that has that server.
-#[must_use]
 pub fn is_conclusive(view: &ServiceView, listed: &[Address]) -> bool {
     match &view.named {
         Some(named) => listed.contains(&named.address),

@@ -43,7 +43,6 @@ pub enum Health {
 
 impl Health {
     /// Whether the forwarder has found a fault.
-    #[must_use]
     pub const fn is_faulty(self) -> bool {
         matches!(self, Self::Mute | Self::Down)
     }
@@ -70,7 +69,6 @@ pub enum Opening {
 
 impl Opening {
     /// Whether the connection counts against its server, until that server sends bytes to any client.
-    #[must_use]
     pub fn awaits_answer(self) -> bool {
         match self {
             Self::ClientSent => true,
@@ -147,7 +145,6 @@ impl Observations {
     }
 
     /// Whether the application has ever sent something, or `expect_answers` was called.
-    #[must_use]
     pub const fn has_answered(&self) -> bool {
         self.has_answered
     }
@@ -167,7 +164,6 @@ impl Observations {
 
     /// The health by which a forwarder orders its servers. Round robin avoids a server after one unanswered connection,
     /// because that costs nothing. A sticky forwarder would split its clients, so it waits for several.
-    #[must_use]
     pub const fn steering_health(&self, is_sticky: bool) -> Health {
         if is_sticky {
             self.confirmed(self.health())
@@ -186,7 +182,6 @@ impl Observations {
 
     /// The health that operators see, and by which the cluster judges whether a change is safe. A mute address stays
     /// mute here while it gets another chance, because that chance does not show that it works.
-    #[must_use]
     pub const fn reported_health(&self) -> Health {
         match self.health() {
             Health::Up if self.retrial_checks > 0 => self.confirmed(Health::Mute),
@@ -195,7 +190,6 @@ impl Observations {
     }
 
     /// The health of the address. One unanswered connection is enough to make it mute here.
-    #[must_use]
     pub const fn health(&self) -> Health {
         if self.down_checks.is_some() {
             Health::Down
@@ -209,7 +203,6 @@ impl Observations {
     }
 
     /// Whether to probe the address at this check. Only an address that is down is probed, with or without connections.
-    #[must_use]
     pub const fn needs_probe(&self, _has_connections: bool) -> bool {
         matches!(self.down_checks, Some(checks) if checks.is_power_of_two() || checks.is_multiple_of(PROBE_CHECKS_MAX))
     }
@@ -217,7 +210,6 @@ impl Observations {
 
 /// Orders addresses by health, and then by rank. The best addresses take turns. This function knows no verdicts, so the
 /// router itself does not use it.
-#[must_use]
 pub fn order<T, R: Ord + Copy>(addresses: impl Iterator<Item = (T, Health, R)>, turn: usize) -> Vec<T> {
     let keyed =
         addresses.map(|(address, health, rank)| (address, (health == Health::Down, health == Health::Mute, rank)));
@@ -251,14 +243,12 @@ pub enum Standing {
 
 impl Standing {
     /// Whether new connections may use the address.
-    #[must_use]
     pub const fn is_listed(self) -> bool {
         matches!(self, Self::Serving | Self::Drained)
     }
 
     /// Whether the connections to an address end, after it has been out of service for the time `since`.
     /// `has_alternative` says that some serving address has no fault.
-    #[must_use]
     pub fn ends_connections(self, since: Duration, grace: Duration, has_alternative: bool) -> bool {
         match self {
             Self::Serving => false,

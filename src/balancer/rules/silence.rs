@@ -34,13 +34,11 @@ pub struct Retransmissions {
 
 impl Retransmissions {
     /// The pause before the first retransmission, which is the longest round trip that the kernel expects.
-    #[must_use]
     pub fn first_timeout(self) -> Duration {
         self.timeout / 2_u32.saturating_pow(self.count.into())
     }
 
     /// Whether the bytes have waited for [`ACKNOWLEDGEMENT_TIMEOUT`]. One loss is not enough, however slow the link is.
-    #[must_use]
     pub fn are_overdue(self) -> bool {
         let earlier_pauses = self.timeout - self.first_timeout();
         self.count > 1 && earlier_pauses + self.since_last >= ACKNOWLEDGEMENT_TIMEOUT
@@ -61,7 +59,6 @@ impl Alternative {
     /// Returns which servers count, or `None` if the router keeps its connections. `fails_check` is the verdict on the
     /// silent server, and `silence` is the time since it sent any bytes to the router. `is_patient` says that the
     /// operator has raised `lost_after_s`, so that connections outlast long breaks.
-    #[must_use]
     pub fn needed(fails_check: bool, is_patient: bool, silence: Duration) -> Option<Self> {
         if silence < ACKNOWLEDGEMENT_TIMEOUT {
             None
@@ -83,7 +80,6 @@ pub struct Keepalive {
 
 impl Keepalive {
     /// Options that end a connection shortly before its peer has been silent for `limit`, which is 5 s or more.
-    #[must_use]
     pub fn within(limit: Duration) -> Self {
         let limit_s = u32::try_from(limit.as_secs()).unwrap_or(u32::MAX);
         let idle_s = (limit_s / 3).min(IDLE_S_MAX);
@@ -125,7 +121,6 @@ pub enum Stall {
 
 impl Stall {
     /// Whether to probe the address, after this time without a packet from it.
-    #[must_use]
     pub fn needs_trace(silence: Duration) -> bool {
         silence >= TRACE_AFTER
     }
@@ -147,7 +142,6 @@ impl Stall {
 
     /// Whether to reset the connection. `limit` is the forwarder's `lost_after_s`. A recovering connection gets half as
     /// long again, so that the kernel's next retransmission can arrive.
-    #[must_use]
     pub fn is_lost(self, silence: Duration, limit: Duration) -> bool {
         match self {
             Self::Lost => true,

@@ -23,7 +23,6 @@ pub enum Verdict {
 }
 
 impl Verdict {
-    #[must_use]
     pub const fn of(passes: bool) -> Self {
         if passes { Self::Passing } else { Self::Failing }
     }
@@ -47,7 +46,6 @@ pub enum RoutingVerdict {
 }
 
 impl RoutingVerdict {
-    #[must_use]
     pub const fn verdict(self) -> Verdict {
         Verdict::of(matches!(self, Self::Passing))
     }
@@ -79,12 +77,10 @@ pub struct ServiceView {
 }
 
 impl ServiceView {
-    #[must_use]
     pub fn status(&self, address: &Address) -> Option<RoutingVerdict> {
         self.verdicts.get(address).map(|(status, _)| *status)
     }
 
-    #[must_use]
     pub fn verdict(&self, address: &Address) -> Option<Verdict> {
         self.status(address).map(RoutingVerdict::verdict)
     }

@@ -30,7 +30,6 @@ pub enum RouterProgress {
 }
 
 /// Judges a router by its last report. `silent_ms` is the time for which the router has certainly been silent.
-#[must_use]
 pub const fn progress(last: LastReport, silent_ms: u64) -> RouterProgress {
     let has_left = last.has_followed && last.connections == 0 && !last.is_partial;
     if silent_ms >= AWAY_AFTER_MS && !has_left {

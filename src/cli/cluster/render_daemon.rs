@@ -34,7 +34,6 @@ const NO_OUTPUT: &str = "none; --forward is not saved, so give it at every start
 pub(crate) type InspectionResult = (String, Result<Inspection, String>);
 
 /// A controller's report about itself.
-#[must_use]
 pub(crate) fn controller(own: &Inspection, style: Style) -> String {
     let expires = own
         .certificates
@@ -72,7 +71,6 @@ pub(crate) fn controller(own: &Inspection, style: Style) -> String {
 }
 
 /// A router's report about itself, as text. `own` is the status from its HTTP API, with its `conditions` added.
-#[must_use]
 pub(crate) fn router(own: &Value, style: Style) -> String {
     let primaries = passing_primaries(own);
     let sessions: Vec<_> = items(own, "sessions")
@@ -283,7 +281,6 @@ fn with_problems(style: Style, mut lines: Vec<(&str, String)>, problems: Vec<Str
 }
 
 /// What the controllers that responded do not agree on.
-#[must_use]
 pub(crate) fn disagreements(asked: &[InspectionResult]) -> Vec<&'static str> {
     let topics = [
         ("cluster", differ_in(asked, |own| own.cluster.clone())),
@@ -304,7 +301,6 @@ fn differ_in(asked: &[InspectionResult], field: fn(&Inspection) -> String) -> bo
 }
 
 /// The table of `cluster status --all`, followed by a line for each controller that gave no report.
-#[must_use]
 pub(crate) fn views(asked: &[InspectionResult], style: Style) -> String {
     let mut table = Table::new(&["ASKED", "ID", "CLUSTER", "LEADER", "TERM", "APPLIED", "LIST"]);
     let mut silent = String::new();

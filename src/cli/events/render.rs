@@ -39,7 +39,6 @@ pub(crate) struct SourcedEvent {
 }
 
 /// Events, as `events -o json` prints them.
-#[must_use]
 pub(crate) fn as_json(merged: &MergedEvents) -> impl Serialize {
     object! {
         events: merged.events.iter().map(event_json).collect::<Vec<_>>(),
@@ -52,7 +51,6 @@ pub(crate) fn as_json(merged: &MergedEvents) -> impl Serialize {
 }
 
 /// An event, as `events --follow -o json` prints it on one line.
-#[must_use]
 pub(crate) fn event_json(event: &SourcedEvent) -> impl Serialize {
     let record = &event.record;
     object! {
@@ -82,7 +80,6 @@ impl SourcedEvent {
         })
     }
 
-    #[must_use]
     pub(crate) fn is_audit(&self) -> bool {
         self.record.code == AUDIT
     }
@@ -131,7 +128,6 @@ impl SourcedEvent {
 }
 
 /// Merges the responses of several controllers, sorted by time, without events below the severity `least`.
-#[must_use]
 pub(crate) fn merge(responses: Vec<admin::EventsResponse>, least: Severity) -> MergedEvents {
     let mut merged = MergedEvents {
         events: Vec::new(),
@@ -153,7 +149,6 @@ pub(crate) fn merge(responses: Vec<admin::EventsResponse>, least: Severity) -> M
 }
 
 /// Formats events as a table; empty if there are none.
-#[must_use]
 pub(crate) fn table(events: &[SourcedEvent], style: Style) -> String {
     if events.is_empty() {
         return String::new();
@@ -187,7 +182,6 @@ fn folded(event: &SourcedEvent, style: Style) -> String {
 }
 
 /// Formats one event of `--follow`. Its columns are not aligned, because later events are not known yet.
-#[must_use]
 pub(crate) fn line(event: &SourcedEvent, style: Style) -> String {
     let ReportedEvent { at_ms, severity, .. } = &event.record;
     let hint = event.hint();

@@ -24,7 +24,6 @@ pub(crate) struct Page {
 }
 
 /// Generates the page of the program, then those of all commands, with the date `changed` at the bottom.
-#[must_use]
 pub(crate) fn pages(changed: Option<Date>) -> Vec<Page> {
     let mut program = Arguments::command().disable_help_subcommand(true);
     program.build();

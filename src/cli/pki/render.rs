@@ -43,7 +43,6 @@ pub(crate) struct CertificateView {
 
 impl CertificateView {
     /// Converts the description of a certificate; `now` determines the remaining days.
-    #[must_use]
     pub(crate) fn of(file: String, described: CertificateInfo, now: OffsetDateTime) -> Self {
         Self {
             file,
@@ -68,7 +67,6 @@ impl CertificateView {
     }
 }
 
-#[must_use]
 pub(crate) fn show(certificates: &Certificates, style: Style) -> String {
     let mut table = Table::new(&[
         "FILE",

@@ -23,7 +23,6 @@ use pilothouse_proto::router::Diagnosis;
 use pilothouse_rpc::fleet::RouterState;
 
 /// The routers, as `routers list -o json` prints them.
-#[must_use]
 pub(crate) fn list_json(answer: &ListRoutersResponse) -> impl Serialize {
     object! {
         routers: answer.routers.iter().map(router_json).collect::<Vec<_>>(),
@@ -33,7 +32,6 @@ pub(crate) fn list_json(answer: &ListRoutersResponse) -> impl Serialize {
 }
 
 /// One router of a response, as `routers show -o json` prints it.
-#[must_use]
 pub(crate) fn show_json(
     answer: &ListRoutersResponse,
     router: &RouterStatus,
@@ -48,7 +46,6 @@ pub(crate) fn show_json(
     }
 }
 
-#[must_use]
 pub(crate) fn router_json(router: &RouterStatus) -> impl Serialize {
     object! {
         id: &router.id,
@@ -236,7 +233,6 @@ fn certificate(known: &RouterCertificate) -> String {
     }
 }
 
-#[must_use]
 pub(crate) fn show(router: &RouterStatus, style: Style) -> String {
     let mut lines = vec![
         ("router", router.id.clone()),

@@ -13,7 +13,6 @@ use pilothouse_proto::admin::{RouterGroup, RouterSummary, TokenStatus};
 use pilothouse_proto::router::Diagnosis;
 
 /// How far the committed list has spread, in one line.
-#[must_use]
 pub(crate) fn spread(summary: &RouterSummary) -> String {
     pilothouse_rpc::problems::routers::spread(summary)
 }
@@ -30,13 +29,11 @@ pub(crate) fn some_routers(group: &RouterGroup) -> String {
 }
 
 /// The output of `routers convergence`: the counts by state, list, refusal and condition (a router's lasting problem).
-#[must_use]
 pub(crate) fn convergence(summary: &RouterSummary, style: Style) -> String {
     groups(summary, &[], style)
 }
 
 /// The output of `routers list --summary`: that of `convergence`, with further counts.
-#[must_use]
 pub(crate) fn summary(summary: &RouterSummary, style: Style) -> String {
     let RouterSummary {
         by_source,
@@ -85,7 +82,6 @@ fn groups(summary: &RouterSummary, more: &[(&str, &Vec<RouterGroup>)], style: St
 /// A router's own report, for `routers show --live`. Its candidates are the addresses at which it may find a
 /// controller. Its resolutions concern servers that are down, or that accept connections but send nothing. Each says
 /// what the name of such a server resolves to.
-#[must_use]
 pub(crate) fn diagnosis(diagnosis: &Diagnosis, style: Style) -> String {
     let mut table = Table::new(&["CANDIDATE", "CONTROLLER", "KNOWN FROM", "SESSION", "LAST FAILURE"]);
     for candidate in &diagnosis.candidates {
@@ -128,7 +124,6 @@ pub(crate) fn tokens_json(tokens: &[TokenStatus]) -> Vec<serde_json::Value> {
     listed
 }
 
-#[must_use]
 pub(crate) fn tokens(tokens: &[TokenStatus], style: Style) -> String {
     let mut table = Table::new(&["ID", "FOR", "USED", "EXPIRES"]);
     for token in tokens {

@@ -59,7 +59,6 @@ pub(super) fn key(variable: &str) -> Option<String> {
 
 /// Parses the value of a variable or flag as TOML (`true`, numbers, `["a", "b"]`, `"quoted"`), or else as a plain
 /// string.
-#[must_use]
 pub fn parse_value(text: &str) -> Value {
     let text = text.trim();
     as_toml(text).unwrap_or_else(|| text.into())

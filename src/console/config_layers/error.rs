@@ -46,7 +46,6 @@ pub enum LoadError {
 }
 
 impl LoadError {
-    #[must_use]
     pub fn hint(&self) -> String {
         match self {
             Self::UnknownKey {

@@ -89,7 +89,6 @@ impl Origins {
 
     /// Finds the source of `key`, which may contain an index, as in `members[2].name`. If the key itself has none, this
     /// is the source of its table, or of a key in it.
-    #[must_use]
     pub fn of(&self, key: &str) -> Origin {
         let around = self.keys.iter().rfind(|(set, _)| contains(set, key));
         let found = around.or_else(|| self.keys.iter().find(|(set, _)| contains(key, set)));

@@ -3,7 +3,6 @@
 use serde_json::Value;
 
 /// Formats a value as TOML; an unset one as `(not set)`.
-#[must_use]
 pub fn toml_text(value: &Value) -> String {
     match value {
         Value::Null => "(not set)".into(),

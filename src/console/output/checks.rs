@@ -29,7 +29,6 @@ const fn result(severity: Severity) -> &'static str {
     }
 }
 
-#[must_use]
 pub fn text(findings: &Findings, style: Style) -> String {
     let width = findings.checks.iter().map(|line| line.code.len()).max().unwrap_or(0);
     let mut text = String::new();
@@ -53,7 +52,6 @@ pub fn text(findings: &Findings, style: Style) -> String {
 }
 
 /// JUnit has no warnings, so they are passed cases with an error output.
-#[must_use]
 pub fn junit(findings: &Findings) -> String {
     let tests = findings.checks.len();
     let failures = findings.failures().count();
@@ -61,7 +59,6 @@ pub fn junit(findings: &Findings) -> String {
     format!("<testsuite name=\"pilothouse check\" tests=\"{tests}\" failures=\"{failures}\">\n{cases}</testsuite>\n")
 }
 
-#[must_use]
 pub const fn grade(fails: bool, warns: bool) -> Severity {
     if fails {
         Severity::Error

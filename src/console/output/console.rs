@@ -54,7 +54,6 @@ pub struct Console {
 }
 
 impl Console {
-    #[must_use]
     pub fn detect() -> Self {
         let is_colour_unwanted = std::env::var_os("NO_COLOR").is_some_and(|value| !value.is_empty())
             || std::env::var_os("TERM").is_some_and(|term| term == "dumb");
@@ -167,7 +166,6 @@ impl Console {
         let _ = writeln!(io::stderr().lock(), "{}", wrapped.as_deref().unwrap_or(line));
     }
 
-    #[must_use]
     pub fn err_paint(&self, tone: Tone, text: &str) -> String {
         paint(self.err_colour, tone, text)
     }
@@ -194,7 +192,6 @@ fn is_closed(output: BorrowedFd<'_>) -> bool {
     poll(&mut polled, PollTimeout::ZERO).is_ok_and(|count| count > 0)
 }
 
-#[must_use]
 pub fn paint(colour: bool, tone: Tone, text: &str) -> String {
     let code = match tone {
         Tone::Strong => "1",

@@ -12,7 +12,6 @@ pub enum ExitStatus {
 
 impl ExitStatus {
     /// The number that the shell gets.
-    #[must_use]
     pub const fn code(self) -> u8 {
         match self {
             Self::Done => 0,
@@ -22,7 +21,6 @@ impl ExitStatus {
     }
 
     /// Description for the manual pages.
-    #[must_use]
     pub const fn meaning(self) -> &'static str {
         match self {
             Self::Done => "Done.",

@@ -80,7 +80,6 @@ impl Failure {
     }
 
     /// Converts it into an error whose message includes the hint.
-    #[must_use]
     pub fn into_error(self) -> anyhow::Error {
         match self.hint {
             Some(hint) => anyhow::anyhow!("{:#}; {hint}", self.error),
@@ -89,7 +88,6 @@ impl Failure {
     }
 
     /// The message with its causes, and the hint, which may be empty.
-    #[must_use]
     pub fn into_texts(self) -> (String, String) {
         (format!("{:#}", self.error), self.hint.unwrap_or_default())
     }
@@ -113,7 +111,6 @@ impl Failure {
     }
 
     /// Formats the chain of causes, then the hint on a separate line; `paint` colours the two labels.
-    #[must_use]
     pub fn rendered(&self, paint: impl Fn(&str) -> String) -> String {
         let mut previous = self.error.to_string();
         let mut text = format!("{} {previous}\n", paint("error:"));

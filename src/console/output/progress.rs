@@ -30,7 +30,6 @@ pub struct Progress {
 
 impl Progress {
     /// Starts the display. The live line shows `what` and the elapsed time.
-    #[must_use]
     pub fn begin(console: Console, what: &str) -> Self {
         let mut live = None;
         if console.err_terminal() && !LIVE.swap(true, Ordering::Relaxed) {

@@ -23,7 +23,6 @@ pub struct Table {
 pub struct Layout(Vec<(&'static str, usize)>);
 
 impl Table {
-    #[must_use]
     pub fn new(header: &[&'static str]) -> Self {
         Self {
             header: header.to_vec(),
@@ -107,7 +106,6 @@ impl Table {
 
     /// One line for each row. If the lines would be too long for the terminal, each row becomes a block with one line
     /// for each cell that is not empty, as `facts` formats it.
-    #[must_use]
     pub fn render(&self, style: Style) -> String {
         if !self.rows.is_empty() && !self.fits(style) {
             return self.blocks(style);
@@ -150,7 +148,6 @@ impl Table {
 }
 
 /// Formats names with their values in two aligned columns. As in a table, a value is one line of printable text.
-#[must_use]
 pub fn facts(style: Style, facts: &[(&str, String)]) -> String {
     let width = facts.iter().map(|(name, _)| name.len()).max().unwrap_or(0) + 2;
     facts
@@ -162,7 +159,6 @@ pub fn facts(style: Style, facts: &[(&str, String)]) -> String {
 /// Appends `text` to `label`, and continues it in further lines that are indented by the label's width. A word is
 /// broken only if it is longer than a line. A command in backticks that does not fit gets a line with less indentation,
 /// unless it is wider than the terminal.
-#[must_use]
 pub fn fold(style: Style, label: &str, mut text: &str) -> String {
     let indent = label.chars().count();
     let room = style.columns.saturating_sub(indent).max(FOLDED_CHARS_MIN);

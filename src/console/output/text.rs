@@ -22,7 +22,6 @@ macro_rules! object {
 pub use object;
 
 /// Formats a result as indented JSON with a final newline.
-#[must_use]
 pub fn json(view: &impl Serialize) -> String {
     let mut text = serde_json::to_string_pretty(view).expect("views are plain data with text keys");
     text.push('\n');
@@ -30,7 +29,6 @@ pub fn json(view: &impl Serialize) -> String {
 }
 
 /// Formats a result as JSON on one line, with a final newline.
-#[must_use]
 pub fn json_line(view: &impl Serialize) -> String {
     let mut text = serde_json::to_string(view).expect("views are plain data with text keys");
     text.push('\n');
@@ -38,7 +36,6 @@ pub fn json_line(view: &impl Serialize) -> String {
 }
 
 /// Formats an age, as in `35 ms ago`; a hyphen if it is unknown.
-#[must_use]
 pub fn ago(milliseconds: Option<u64>) -> String {
     match milliseconds {
         None => "-".into(),
@@ -47,7 +44,6 @@ pub fn ago(milliseconds: Option<u64>) -> String {
 }
 
 /// Formats a time in RFC 3339 with whole seconds.
-#[must_use]
 pub fn instant(at: OffsetDateTime) -> String {
     // Formatting fails only for years above 9999, which certificates cannot contain.
     at.replace_nanosecond(0)
@@ -77,7 +73,6 @@ pub fn or_hyphen(value: Option<impl ToString>) -> String {
 }
 
 /// Joins items with commas; a hyphen if there are none.
-#[must_use]
 pub fn listed<T: ToString>(items: &[T]) -> String {
     if items.is_empty() {
         return "-".into();
@@ -86,7 +81,6 @@ pub fn listed<T: ToString>(items: &[T]) -> String {
 }
 
 /// Formats who has signed a list, as in `majority, signed by 1, 2`. `rank` is `unsigned`, `single` or `majority`.
-#[must_use]
 pub fn endorsement(rank: &str, signers: &[impl ToString]) -> String {
     if signers.is_empty() {
         rank.to_owned()

@@ -20,7 +20,6 @@ pub struct View {
 }
 
 impl View {
-    #[must_use]
     pub fn of(answer: &impl HasView) -> Self {
         let respondent = answer.respondent();
         let stated = answer.view();
@@ -33,13 +32,11 @@ impl View {
     }
 
     /// A warning that the data may be outdated; `None` if it is current.
-    #[must_use]
     pub(crate) fn warning(&self) -> Option<String> {
         Respondent::from_name(self.respondent).warning(self.controller, self.leader_heard_ms)
     }
 
     /// Whether the controller that responded is not a member of a cluster.
-    #[must_use]
     pub fn is_outside(&self) -> bool {
         matches!(
             Respondent::from_name(self.respondent),

@@ -70,7 +70,6 @@ pub const KEPT_BESIDE: &str = "also keep what a snapshot does not contain: the d
      controllers' router-issuer.pem and router-issuer-key.pem, and the configurations";
 
 /// Summarizes a snapshot in one line.
-#[must_use]
 pub fn summary(file: &SnapshotFile, state: &ClusterState) -> String {
     let (cluster, epoch) = identity(state);
     let members = counted(members(state).len(), "member");
@@ -83,7 +82,6 @@ pub fn summary(file: &SnapshotFile, state: &ClusterState) -> String {
     )
 }
 
-#[must_use]
 pub fn table(file: &SnapshotFile, state: &ClusterState, style: Style) -> String {
     let (cluster, epoch) = identity(state);
     let names: Vec<_> = members(state)
@@ -112,7 +110,6 @@ pub fn table(file: &SnapshotFile, state: &ClusterState, style: Style) -> String 
     )
 }
 
-#[must_use]
 pub fn as_json(file: &SnapshotFile, state: &ClusterState) -> Value {
     let (cluster, epoch) = identity(state);
     json!({
@@ -137,7 +134,6 @@ pub fn as_json(file: &SnapshotFile, state: &ClusterState) -> Value {
 
 /// Formats the states of several data directories, the most advanced first. Each comes with the id of its controller,
 /// if the directory has one.
-#[must_use]
 pub fn survey(mut found: Vec<(&Path, Option<ControllerId>, ClusterState)>, style: Style) -> String {
     found
         .sort_by_key(|(_, _, state)| std::cmp::Reverse((state.identity.map(|identity| identity.epoch), state.applied)));

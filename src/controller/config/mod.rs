@@ -141,7 +141,6 @@ pub struct RaftFile {
 
 impl RaftFile {
     /// The timeouts that follow from the profile and from the keys that are set, whether or not they are valid.
-    #[must_use]
     pub fn times(&self) -> RaftTimes {
         validation::raft(self, &mut Default::default())
     }
@@ -238,7 +237,6 @@ impl ControllerConfig {
 
 impl RaftTimes {
     /// The same without the interval of snapshots.
-    #[must_use]
     pub const fn timing(self) -> Timing {
         let Self {
             heartbeat_ms,

@@ -188,12 +188,10 @@ impl RunningController {
     }
 
     /// Whether this controller accepts routers at the moment.
-    #[must_use]
     pub fn serves(&self) -> bool {
         self.controller.context.serving.check().is_ok()
     }
 
-    #[must_use]
     pub fn is_removed(&self) -> bool {
         self.controller.context.serving.is_removed()
     }
@@ -210,7 +208,6 @@ impl RunningController {
     }
 
     /// Liveness and status line for the service manager.
-    #[must_use]
     pub fn service_status(&self) -> ServiceStatus {
         let serving = self.controller.context.serving.clone();
         let publisher = self.controller.context.publisher.clone();

@@ -249,7 +249,6 @@ pub fn plan_restore_of(
 
 impl Plan {
     /// The damage at which the salvaged log ends; `None` if the data is whole.
-    #[must_use]
     pub fn damage(&self) -> Option<&str> {
         self.damage.as_deref()
     }

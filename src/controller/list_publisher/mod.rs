@@ -70,7 +70,6 @@ pub struct ListPublisher {
 
 impl ListPublisher {
     /// Creates a publisher without a list. The caller passes the codec, so that tests can use a faulty one.
-    #[must_use]
     pub fn new(codec: Codec, events: Events, metrics: Metrics) -> Arc<Self> {
         Arc::new(Self {
             codec,
@@ -146,12 +145,10 @@ impl ListPublisher {
         }
     }
 
-    #[must_use]
     pub fn published(&self) -> Published {
         self.published.subscribe()
     }
 
-    #[must_use]
     pub fn newest(&self) -> Option<Arc<Publication>> {
         self.published.borrow().clone()
     }
@@ -185,7 +182,6 @@ impl ListPublisher {
 
     /// How many routers with a session here are ahead, and the newest version among them. Such a router would reject
     /// the published list as too old: it holds a newer list than the committed one, or a list of a higher rank.
-    #[must_use]
     pub fn ahead(&self) -> (usize, Option<ListVersion>) {
         let Some(newest) = self.newest() else { return (0, None) };
         let committed = self.history.lock().0.front().map(|committed| committed.version);
@@ -204,7 +200,6 @@ impl ListPublisher {
     }
 
     /// How many routers with a session here hold the list of this index, or a newer one.
-    #[must_use]
     pub fn holders(&self, index: u64) -> u64 {
         let Some(epoch) = self.newest().map(|newest| newest.held().list.version().epoch) else {
             return 0;

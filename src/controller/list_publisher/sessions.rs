@@ -218,7 +218,6 @@ impl ListPublisher {
     }
 
     /// The live sessions, ordered by router.
-    #[must_use]
     pub fn sessions(&self) -> Vec<Arc<LiveSession>> {
         self.occupancy.lock().sessions.values().cloned().collect()
     }
@@ -237,23 +236,19 @@ impl ListPublisher {
         ids.of(sessions).map(|(_, session)| session.clone()).collect()
     }
 
-    #[must_use]
     pub fn session_of(&self, router: &RouterId) -> Option<Arc<LiveSession>> {
         self.occupancy.lock().sessions.get(router).cloned()
     }
 
     /// Number of sessions and watchers, including superseded sessions that have not ended yet.
-    #[must_use]
     pub fn occupied(&self) -> usize {
         *self.occupied.borrow()
     }
 
-    #[must_use]
     pub fn session_count(&self) -> usize {
         self.occupancy.lock().sessions.len()
     }
 
-    #[must_use]
     pub fn has_session(&self, router: &RouterId) -> bool {
         self.occupancy.lock().sessions.contains_key(router)
     }
@@ -308,7 +303,6 @@ impl ListPublisher {
     }
 
     /// Why all sessions end; `None` while sessions are accepted.
-    #[must_use]
     pub fn closing(&self) -> Option<Farewell> {
         *self.closing.borrow()
     }

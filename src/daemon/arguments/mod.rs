@@ -281,7 +281,6 @@ pub struct RouterFlags {
 
 impl CommonFlags {
     /// The values for the topmost configuration layer. `--set` comes last, so it overrides the other flags.
-    #[must_use]
     pub fn values(&self) -> Vec<FlagValue> {
         let named = [
             text("data_dir", "--data-dir", self.data_dir.as_deref()),
@@ -322,7 +321,6 @@ impl ControllerFlags {
     }
 
     /// The values for the topmost configuration layer.
-    #[must_use]
     pub fn values(&self) -> Vec<FlagValue> {
         let named = [
             text("name", "--name", self.name.as_deref()),
@@ -362,7 +360,6 @@ impl RouterFlags {
     }
 
     /// The values for the topmost configuration layer.
-    #[must_use]
     pub fn values(&self) -> Vec<FlagValue> {
         let seeds = (!self.seeds.is_empty()).then(|| FlagValue::new("seeds", "--seed", self.seeds.clone()));
         let named = [

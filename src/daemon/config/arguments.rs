@@ -46,7 +46,6 @@ pub enum DaemonKind {
 
 impl DaemonKind {
     /// The name in commands and in JSON.
-    #[must_use]
     pub const fn as_str(self) -> &'static str {
         match self {
             Self::Controller => "controller",

@@ -18,7 +18,6 @@ pub(crate) struct EffectiveConfig {
 }
 
 /// Formats the values as TOML, with comments for unset keys.
-#[must_use]
 pub(crate) fn plain(settings: &EffectiveConfig) -> String {
     let mut text = String::new();
     for Setting { key, value, .. } in &settings.settings {
@@ -30,7 +29,6 @@ pub(crate) fn plain(settings: &EffectiveConfig) -> String {
     text
 }
 
-#[must_use]
 pub(crate) fn with_origins(settings: &EffectiveConfig, style: Style) -> String {
     let mut table = Table::new(&["KEY", "VALUE", "ORIGIN"]);
     for Setting { key, value, origin } in &settings.settings {

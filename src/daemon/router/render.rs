@@ -19,7 +19,6 @@ use pilothouse_domain::controller_list::Catalog;
 use pilothouse_router::list_store::{FileState, FileView, Inspection};
 
 /// Formats the list in use and the state of each file.
-#[must_use]
 pub(crate) fn list(inspection: &Inspection, style: Style) -> String {
     let in_use = inspection.in_use();
     let version = in_use.map(|held| held.list.version().to_string());

@@ -31,7 +31,6 @@ pub struct Load {
 
 impl Load {
     /// `capacity` is the most sessions that the controller accepts.
-    #[must_use]
     pub fn new(id: ControllerId, zone: Option<Zone>, sessions: u64, capacity: u64) -> Self {
         // The numbers come from other controllers, and may be anything.
         Self {
@@ -43,7 +42,6 @@ impl Load {
     }
 
     /// Whether the controller should look for other controllers with room.
-    #[must_use]
     pub const fn is_crowded(&self) -> bool {
         self.reaches(CROWDED_PERCENT)
     }
@@ -60,7 +58,6 @@ impl Load {
 
 /// Returns how many sessions `own`, this controller, redirects to each of the `others`. While a member is down
 /// (`is_one_down`), only a nearly full controller redirects any, because that member's routers are still moving.
-#[must_use]
 pub fn sent_on(own: &Load, others: &[Load], is_one_down: bool) -> Vec<(ControllerId, u64)> {
     let is_urgent = own.reaches(NEARLY_FULL_PERCENT);
     if !own.is_crowded() || (is_one_down && !is_urgent) {

@@ -21,7 +21,6 @@ const NEAR_UNTIL_PERCENT: u64 = 75;
 /// Whether a router would be stranded (left without a controller) if `leaving` went away. `reached` are the controllers
 /// that the router is known to reach. Another controller helps the router only if it is among `serving`, the members
 /// that are up and not drained.
-#[must_use]
 pub fn strands(reached: &BTreeSet<ControllerId>, leaving: ControllerId, serving: &BTreeSet<ControllerId>) -> bool {
     reached.contains(&leaving) && reached.intersection(serving).all(|id| *id == leaving)
 }
@@ -107,7 +106,6 @@ impl Reigns {
     }
 
     /// How many of a voter's last reigns lasted less than a minute.
-    #[must_use]
     pub fn short_in_a_row(&self, voter: ControllerId) -> u32 {
         self.short.get(&voter).copied().unwrap_or(0)
     }
@@ -125,7 +123,6 @@ pub struct Move {
 }
 
 /// The next move towards equal numbers of sessions; `None` if the controllers are balanced.
-#[must_use]
 pub fn next_move(sessions: &BTreeMap<ControllerId, u64>) -> Option<Move> {
     let (&from, &most) = sessions.iter().max_by_key(|(_, count)| **count)?;
     let (&to, &fewest) = sessions.iter().min_by_key(|(_, count)| **count)?;
@@ -140,7 +137,6 @@ pub fn next_move(sessions: &BTreeMap<ControllerId, u64>) -> Option<Move> {
 ///
 /// `controllers` has the sessions and the capacity of each controller. If capacity is lacking, the result is the number
 /// of all sessions and the capacity that would be left.
-#[must_use]
 pub fn lacking_capacity(controllers: &[(u64, u64)]) -> Option<(u64, u64)> {
     let capacities = controllers.iter().map(|(_, capacity)| *capacity);
     let sessions = sum(controllers.iter().map(|(sessions, _)| *sessions));
@@ -149,7 +145,6 @@ pub fn lacking_capacity(controllers: &[(u64, u64)]) -> Option<(u64, u64)> {
 }
 
 /// Whether a number is close to its limit. `was_near` is the result of the last check.
-#[must_use]
 pub const fn is_near_limit(was_near: bool, used: u64, limit: u64) -> bool {
     let percent = if was_near { NEAR_UNTIL_PERCENT } else { NEAR_PERCENT };
     used.saturating_mul(100) >= limit.saturating_mul(percent)

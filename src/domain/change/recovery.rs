@@ -123,7 +123,6 @@ const SKIPPED_IDS_MIN: u64 = 50;
 /// It is unknown which tokens and invitations were used or revoked since, so all of them are dropped. It is also
 /// unknown which ids were used since, so the next id follows a gap, and is 101 for a small cluster. Routers that were
 /// gone may have returned, so the times since which they were gone are cleared.
-#[must_use]
 pub fn without_stale_grants(mut state: ClusterState) -> ClusterState {
     state.backdate_spared_routers();
     state.tokens = Default::default();
@@ -137,7 +136,6 @@ pub fn without_stale_grants(mut state: ClusterState) -> ClusterState {
 
 /// The epoch that the invitation of a restore fixes, so that a second use of it cannot outrank the first. It exceeds the
 /// snapshot's epoch, and the epochs that the operator's machine has `seen`.
-#[must_use]
 pub fn epoch_for_restore(state: &ClusterState, seen: &[Epoch], now_s: u64) -> Option<Epoch> {
     // Routers reject an epoch from a clock that was far ahead, so it must not drag every later restore along.
     let plausible = seen.iter().copied();
@@ -156,7 +154,6 @@ pub struct CarriedBan {
 }
 
 /// Adds bans to a state, and raises its feature level to one that can store them.
-#[must_use]
 pub fn with_bans(mut state: ClusterState, bans: &[CarriedBan]) -> ClusterState {
     for ban in bans {
         let level = match (&ban.owner, ban.before_s) {
@@ -192,7 +189,6 @@ const RESTORE_BLOCKS: u64 = 100_000;
 ///
 /// Later members count upwards from that id, so it must be far from the id of any other restore of the same snapshot.
 /// Neither a clock nor the CA's directory can ensure that: a clock may be wrong, and the CA may come from a backup.
-#[must_use]
 pub fn id_for_restore(state: &ClusterState, random: u64) -> Option<ControllerId> {
     let ids = state.used_ids.iter().map(|id| id.get());
     let highest = ids.filter(|id| *id <= MEMBER_ID_MAX).max().unwrap_or(0);

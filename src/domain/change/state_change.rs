@@ -53,7 +53,6 @@ pub enum MemberChange {
 
 /// Returns the changes that a membership entry makes, with the removals first. During a joint change, the voters of
 /// both sets are voters.
-#[must_use]
 pub fn member_changes(before: &Membership, after: &Membership, index: u64) -> Vec<StateChange> {
     let mut changes = Vec::new();
     for member in before.members() {

@@ -50,7 +50,6 @@ impl Checkpoints {
     }
 
     /// The checkpoint at this position.
-    #[must_use]
     pub fn at(&self, position: LogPosition) -> Option<&HashAtIndex> {
         self.0.iter().find(|kept| kept.position == position)
     }
@@ -82,7 +81,6 @@ pub enum Agreement {
 }
 
 /// Compares the newest common checkpoint of two controllers.
-#[must_use]
 pub fn compare(ours: &Checkpoints, theirs: &Checkpoints) -> Agreement {
     let common = ours.0.iter().rev().find_map(|our| {
         let their = theirs

@@ -61,13 +61,11 @@ pub enum Blocker {
 
 impl Blocker {
     /// Stable code. New ones are added; existing ones never change.
-    #[must_use]
     pub fn code(&self) -> &'static str {
         self.into()
     }
 
     /// The member that blocks the upgrade; `None` if it is not a single member.
-    #[must_use]
     pub const fn controller(&self) -> Option<ControllerId> {
         match self {
             Self::JointChange => None,
@@ -80,7 +78,6 @@ impl Blocker {
     }
 
     /// What the operator can do.
-    #[must_use]
     pub const fn hint(&self) -> &'static str {
         match self {
             Self::JointChange => "wait until it is done: `pilothouse cluster status` shows one voter set then",
@@ -130,7 +127,6 @@ impl fmt::Display for Blocker {
 
 /// All reasons why the cluster cannot be raised to this level, at most one for each member. Members without an
 /// observation are treated as not responding.
-#[must_use]
 pub fn blockers(
     state: &ClusterState,
     level: FeatureLevel,
@@ -184,7 +180,6 @@ fn blocker_of_member(
 }
 
 /// The level that an upgrade aims at: the newest that any member's build can write.
-#[must_use]
 pub fn newest(state: &ClusterState, seen: &BTreeMap<ControllerId, MemberObservation>) -> FeatureLevel {
     let running = seen.values().filter_map(|observation| observation.runs.as_ref());
     let known = state.announcements.values().chain(running).map(|build| build.level_max);
@@ -207,7 +202,6 @@ pub enum RouterEffect {
 
 /// How a router that supports the protocols `speaks` is affected when the cluster serves `then` instead of `now`;
 /// `None` if its protocol stays the same, or if it has a common protocol only afterwards.
-#[must_use]
 pub fn router_effect(speaks: ProtocolRange, now: ProtocolRange, then: ProtocolRange) -> Option<RouterEffect> {
     let Some(to) = then.intersect(speaks) else {
         return Some(RouterEffect::Refused);

@@ -26,7 +26,6 @@ pub enum Scheme {
 
 impl Scheme {
     /// The URL scheme without `://`.
-    #[must_use]
     pub const fn as_str(self) -> &'static str {
         match self {
             Self::Plain => "http",
@@ -120,19 +119,16 @@ pub enum InvalidEndpoint {
 
 impl Endpoint {
     /// Whether connections use TLS.
-    #[must_use]
     pub const fn scheme(&self) -> Scheme {
         self.scheme
     }
 
     /// The DNS name, the IPv4 address, or the IPv6 address in brackets, in lower case.
-    #[must_use]
     pub fn host(&self) -> &str {
         &self.host
     }
 
     /// The host if it is an IP address.
-    #[must_use]
     pub fn address(&self) -> Option<IpAddr> {
         match self.host.strip_prefix('[').and_then(|host| host.strip_suffix(']')) {
             Some(host) => host.parse::<std::net::Ipv6Addr>().ok().map(IpAddr::V6),
@@ -141,14 +137,12 @@ impl Endpoint {
     }
 
     /// The host name for the resolver, with the trailing dot if it was written with one.
-    #[must_use]
     pub fn name_to_resolve(&self) -> String {
         let root = if self.absolute.0 { "." } else { "" };
         format!("{}{root}", self.host)
     }
 
     /// TCP port.
-    #[must_use]
     pub const fn port(&self) -> u16 {
         self.port.get()
     }
@@ -163,13 +157,11 @@ impl Endpoint {
     }
 
     /// Host and port. Two endpoints with the same host and port are the same listener, whatever their schemes.
-    #[must_use]
     pub fn place(&self) -> (&str, u16) {
         (&self.host, self.port.get())
     }
 
     /// `HOST:PORT`, as in the HTTP `Host` header.
-    #[must_use]
     pub fn authority(&self) -> String {
         format!("{}:{}", self.host, self.port)
     }

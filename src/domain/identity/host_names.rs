@@ -8,7 +8,6 @@ use super::ids::NAME_BYTES_MAX;
 
 /// Makes a controller's name from its peer address. The name is the host, followed by the port unless that is 7001.
 /// Colons become hyphens, so `10.0.0.3:7011` gives `10.0.0.3-7011`.
-#[must_use]
 pub fn name(peer: &Endpoint) -> String {
     let name = peer.authority().replace(['[', ']'], "").replace(':', "-");
     let (host, port) = name.split_at(name.rfind('-').unwrap_or(0));
@@ -17,7 +16,6 @@ pub fn name(peer: &Endpoint) -> String {
 }
 
 /// The name for a new controller at an address whose name a moved controller has kept, as in `10.0.0.3_4`.
-#[must_use]
 pub fn name_with_id(peer: &Endpoint, id: u64) -> String {
     let ending = format!("_{id}");
     name(peer)
@@ -28,7 +26,6 @@ pub fn name_with_id(peer: &Endpoint, id: u64) -> String {
 }
 
 /// A controller's name for a message. If the name looks like the address of another host, the current address follows.
-#[must_use]
 pub fn with_current_address(own_name: &str, peers: &[Endpoint]) -> String {
     // `name` turns the `::` of an IPv6 address into `--`, and `name_with_id` appends `_ID`.
     let looks_like_an_address = own_name.contains('.') || own_name.contains("--");
@@ -69,7 +66,6 @@ impl NamedMember {
 }
 
 /// Returns the members that an operator may mean with a name or a host. A command needs exactly one member.
-#[must_use]
 pub fn meant_by<'a>(text: &str, members: &'a [NamedMember]) -> Vec<&'a NamedMember> {
     let mut meant = Vec::new();
     for member in members {

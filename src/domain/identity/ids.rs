@@ -64,7 +64,6 @@ pub struct ControllerId(NonZeroU64);
 
 impl ControllerId {
     /// Returns `None` for 0, which means "absent" on the wire.
-    #[must_use]
     pub const fn new(id: u64) -> Option<Self> {
         match NonZeroU64::new(id) {
             Some(id) => Some(Self(id)),
@@ -73,7 +72,6 @@ impl ControllerId {
     }
 
     /// The number that Raft and the wire use.
-    #[must_use]
     pub const fn get(self) -> u64 {
         self.0.get()
     }
@@ -116,7 +114,6 @@ macro_rules! name {
             }
 
             /// The identifier as text.
-            #[must_use]
             pub fn as_str(&self) -> &str {
                 &self.0
             }
@@ -194,21 +191,18 @@ macro_rules! random_id {
 
         impl $name {
             /// Wraps 128 random bits that the caller generated.
-            #[must_use]
             pub const fn from_u128(bits: u128) -> Self {
                 Self(bits)
             }
 
             /// Decodes 16 big-endian bytes. Returns `None` for any other length, and for all zeros, which means
             /// "absent".
-            #[must_use]
             pub fn from_slice(bytes: &[u8]) -> Option<Self> {
                 let bits = u128::from_be_bytes(bytes.try_into().ok()?);
                 (bits != 0).then_some(Self(bits))
             }
 
             /// 16 big-endian bytes, as on the wire and on disk.
-            #[must_use]
             pub const fn to_bytes(self) -> [u8; 16] {
                 self.0.to_be_bytes()
             }

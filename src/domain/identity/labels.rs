@@ -9,13 +9,11 @@ pub struct Labels(Box<[(Box<str>, Box<str>)]>);
 
 impl Labels {
     /// Number of labels.
-    #[must_use]
     pub const fn len(&self) -> usize {
         self.0.len()
     }
 
     /// Whether there are no labels.
-    #[must_use]
     pub const fn is_empty(&self) -> bool {
         self.0.is_empty()
     }

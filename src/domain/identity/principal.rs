@@ -40,7 +40,6 @@ impl TrustDomain {
     }
 
     /// The trust domain as text.
-    #[must_use]
     pub fn as_str(&self) -> &str {
         &self.0
     }
@@ -137,7 +136,6 @@ impl Role {
     }
 
     /// Kind of the owner.
-    #[must_use]
     pub const fn kind(&self) -> RoleKind {
         match self {
             Self::Controller(_) => RoleKind::Controller,

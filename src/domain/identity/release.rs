@@ -17,7 +17,6 @@ impl Release {
     pub const PREVIOUS: Self = Self { major: 0, minor: 13 };
 
     /// The release of a version such as `0.12.1`; `None` for any other text.
-    #[must_use]
     pub fn of(version: &str) -> Option<Self> {
         let mut numbers = version.split('.');
         let major = numbers.next()?.parse().ok()?;
@@ -39,7 +38,6 @@ pub struct TooOld(Release);
 
 impl TooOld {
     /// What the operator of a running cluster can do.
-    #[must_use]
     pub fn hint() -> String {
         format!(
             "first upgrade every older controller to {}, or move the whole cluster to this version at once; \

@@ -3,7 +3,6 @@
 
 /// The beginning of a text, on one line: at most `chars_max` characters, of which the last is `…` if the text is longer.
 /// Control characters become spaces, so that no text can forge a line of a log.
-#[must_use]
 pub fn excerpt(text: &str, chars_max: usize) -> String {
     let is_cut = text.chars().nth(chars_max).is_some();
     let kept = chars_max.saturating_sub(usize::from(is_cut));
@@ -12,7 +11,6 @@ pub fn excerpt(text: &str, chars_max: usize) -> String {
 }
 
 /// A count with its noun, as in `1 seed` and `2 seeds`.
-#[must_use]
 pub fn counted(count: impl ToString, noun: &str) -> String {
     let count = count.to_string();
     format!("{count} {noun}{}", if count == "1" { "" } else { "s" })
@@ -20,7 +18,6 @@ pub fn counted(count: impl ToString, noun: &str) -> String {
 
 /// Names some routers as the subject of a sentence, with the verb that fits. `examples` are ids with commas between
 /// them. The result reads `router a is`, or `5 routers (a, b, c, …) are`.
-#[must_use]
 pub fn routers_that(count: impl ToString, examples: &str, singular: &str, plural: &str) -> String {
     let count = count.to_string();
     if count == "1" {
@@ -35,7 +32,6 @@ pub fn routers_that(count: impl ToString, examples: &str, singular: &str, plural
 
 /// A path, an address or another value as one word of a shell command. Hints are copied into shells, where a space would
 /// split a path, and the brackets of an IPv6 address would be a pattern.
-#[must_use]
 pub fn shell_word(value: impl ToString) -> String {
     let text = value.to_string();
     let is_plain = text.chars().all(|c| c.is_ascii_alphanumeric() || "/._-:".contains(c));
@@ -46,14 +42,12 @@ pub fn shell_word(value: impl ToString) -> String {
 }
 
 /// Whether a character controls a terminal, breaks a line, or changes the direction of the text around it.
-#[must_use]
 pub fn is_unprintable(c: char) -> bool {
     c.is_control()
         || matches!(c, '\u{61c}' | '\u{200e}' | '\u{200f}' | '\u{2028}'..='\u{202e}' | '\u{2066}'..='\u{2069}')
 }
 
 /// Escapes text for XML elements and attributes. Characters that XML forbids become question marks.
-#[must_use]
 pub fn xml_escaped(text: &str) -> String {
     let mut escaped = String::with_capacity(text.len());
     for c in text.chars() {
@@ -71,7 +65,6 @@ pub fn xml_escaped(text: &str) -> String {
 }
 
 /// A time span in its largest useful unit, as in `12 s`.
-#[must_use]
 pub fn time_span(ms: u64) -> String {
     match ms {
         0..1_000 => format!("{ms} ms"),

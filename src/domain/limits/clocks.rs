@@ -33,7 +33,6 @@ pub struct Reading {
 
 impl Reading {
     /// Whether both can be readings of one clock that was not set in between.
-    #[must_use]
     pub const fn agrees_with(self, other: Self) -> bool {
         let slack_ms = self
             .uncertainty_ms
@@ -77,7 +76,6 @@ impl OwnClock {
 }
 
 /// The time that a clock with this offset shows.
-#[must_use]
 pub fn shown_ms(offset_ms: i64, now_ms: u64) -> u64 {
     now_ms.saturating_add_signed(offset_ms)
 }
@@ -89,7 +87,6 @@ pub fn shown_ms(offset_ms: i64, now_ms: u64) -> u64 {
 /// - With one other, it is unknown which clock is right. Time that was written too far ahead stays ahead, while time
 ///   that stands still catches up. So the leader is never more than [`FOLLOWED_MS_MAX`] ahead of the other.
 /// - A single member follows its own clock, except for recent jumps.
-#[must_use]
 pub fn followed_ms(own_ms: i64, held_ms: i64, others_ms: &[i64]) -> i64 {
     match others_ms {
         [] => held_ms,
@@ -106,7 +103,6 @@ pub fn followed_ms(own_ms: i64, held_ms: i64, others_ms: &[i64]) -> i64 {
 
 /// Members whose clocks are wrong, each with its deviation in milliseconds, which is negative if the clock is behind.
 /// Clocks are compared with their median. If only two clocks are known and differ, both are returned.
-#[must_use]
 pub fn clocks_off(clocks: &BTreeMap<ControllerId, Reading>) -> Vec<(ControllerId, i64)> {
     let slack_ms = clocks
         .values()

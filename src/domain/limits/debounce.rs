@@ -26,7 +26,6 @@ pub struct Debounce {
 
 impl Debounce {
     /// A condition that is already active.
-    #[must_use]
     pub fn lasting() -> Self {
         Self {
             present_since: Some(Duration::ZERO),
@@ -36,7 +35,6 @@ impl Debounce {
     }
 
     /// Whether the condition is active.
-    #[must_use]
     pub const fn lasts(&self) -> bool {
         self.lasts
     }

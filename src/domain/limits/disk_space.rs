@@ -21,7 +21,6 @@ pub const LOW_BELOW_BYTES: u64 = 512 * 1024 * 1024;
 pub const LOW_UNTIL_BYTES: u64 = 640 * 1024 * 1024;
 
 /// Whether to warn about low disk space. `before` is the previous result.
-#[must_use]
 pub const fn is_low(before: bool, free_bytes: u64) -> bool {
     free_bytes < if before { LOW_UNTIL_BYTES } else { LOW_BELOW_BYTES }
 }
@@ -32,7 +31,6 @@ const LOW_BELOW_INODES: u64 = 1_000;
 const LOW_UNTIL_INODES: u64 = 1_250;
 
 /// Whether to warn about few inodes. `before` is the previous result.
-#[must_use]
 pub const fn lacks_inodes(before: bool, free_inodes: u64) -> bool {
     free_inodes < if before { LOW_UNTIL_INODES } else { LOW_BELOW_INODES }
 }
@@ -48,7 +46,6 @@ pub struct Shortage {
 
 /// Returns the member with the least free space, if that space is too little. `before` says whether there was a
 /// shortage already.
-#[must_use]
 pub fn shortage(before: bool, free_bytes: impl IntoIterator<Item = (ControllerId, u64)>) -> Option<Shortage> {
     let needed = if before {
         ACCEPTED_FROM_BYTES
@@ -64,7 +61,6 @@ pub fn shortage(before: bool, free_bytes: impl IntoIterator<Item = (ControllerId
 
 /// Returns the voter of `short` with the least free space, if the `live` voters with enough space are no majority.
 /// `short` has the members that lack space. If no voter is among them, the result is `None` even without a majority.
-#[must_use]
 pub fn of_majority(membership: &Membership, live: &BTreeSet<ControllerId>, short: &[Shortage]) -> Option<Shortage> {
     let with_room = live - &short.iter().map(|short| short.controller).collect();
     let voters = membership

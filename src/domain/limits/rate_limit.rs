@@ -70,7 +70,6 @@ pub struct KeyedLimiter<K> {
 
 impl<K: Eq + Hash + Clone> KeyedLimiter<K> {
     /// `kept_max` is the number of stored buckets, at least 1.
-    #[must_use]
     pub fn new(rate: Rate, kept_max: usize) -> Self {
         Self {
             rate,
@@ -104,7 +103,6 @@ impl<K: Eq + Hash + Clone> KeyedLimiter<K> {
     }
 
     /// Number of stored buckets.
-    #[must_use]
     pub fn kept(&self) -> usize {
         self.buckets.len()
     }

@@ -22,7 +22,6 @@ const CLOCK_TOLERANCE_S: u64 = 5 * 60;
 
 /// When to renew a certificate, in seconds since 1970: after 40 to 50 percent of its lifetime. The caller draws
 /// `random` uniformly from all of `u32`. A certificate that ends before it begins is due at its beginning.
-#[must_use]
 pub fn due(not_before: i64, not_after: i64, random: u32) -> i64 {
     let lifetime = i128::from(not_after.saturating_sub(not_before).max(0));
     let due_after_s = lifetime * 4 / 10 + lifetime / 10 * i128::from(random) / i128::from(u32::MAX);
@@ -30,7 +29,6 @@ pub fn due(not_before: i64, not_after: i64, random: u32) -> i64 {
 }
 
 /// Whether an operator must act on a failed renewal: less than a third of the lifetime or less than a week is left.
-#[must_use]
 pub const fn is_urgent(not_before: i64, not_after: i64, now: i64) -> bool {
     let left = not_after.saturating_sub(now);
     left < URGENT_SECONDS || left < not_after.saturating_sub(not_before) / 3
@@ -39,7 +37,6 @@ pub const fn is_urgent(not_before: i64, not_after: i64, now: i64) -> bool {
 /// Longest pause between two attempts. `usual` suits certificates that are valid for weeks; the pause is at most a
 /// tenth of the remaining time, so that short-lived certificates get several attempts too. An expired certificate gets
 /// the usual pause.
-#[must_use]
 pub fn pause_max(usual: Duration, not_after: i64, now: i64) -> Duration {
     match u64::try_from(not_after.saturating_sub(now)) {
         Ok(left) if left > 0 => usual.min((Duration::from_secs(left) / 10).max(PAUSE_LEAST)),
@@ -49,7 +46,6 @@ pub fn pause_max(usual: Duration, not_after: i64, now: i64) -> Duration {
 
 /// Returns a pause if, right after a renewal, a quarter of the new certificate's lifetime seems to be over already. The
 /// router's clock is then ahead, and every further certificate would soon be due as well.
-#[must_use]
 pub fn pause_if_clock_is_ahead(issued: i64, not_after: i64, now: i64) -> Option<Duration> {
     let is_ahead = now.saturating_sub(issued) > not_after.saturating_sub(issued) / 4;
     is_ahead.then(|| pause_max(CLOCK_AHEAD_PAUSE, not_after, issued))
@@ -60,7 +56,6 @@ pub fn pause_if_clock_is_ahead(issued: i64, not_after: i64, now: i64) -> Option<
 ///
 /// A single controller can neither prevent the replacement nor bring it about, unless `one_suffices`. The router sets
 /// that flag if the cluster has one voter, if the present certificate has lapsed, or if it knows the new issuer.
-#[must_use]
 pub const fn passes_trial(accepted: usize, rejected: usize, one_suffices: bool) -> bool {
     accepted > rejected && (accepted > 1 || one_suffices)
 }
@@ -71,7 +66,6 @@ pub const fn passes_trial(accepted: usize, rejected: usize, one_suffices: bool) 
 /// The result is `None` unless two controllers agree, and 0 if the router's clock is right. With `one_suffices`, a lone
 /// answer counts too. The router sets that flag if the cluster has one voter, or if the router's certificate is not
 /// valid by the time that the router assumes so far.
-#[must_use]
 pub fn clock_correction(ahead_s: &[i64], one_suffices: bool) -> Option<i64> {
     let mut sorted = ahead_s.to_vec();
     sorted.sort_unstable();
@@ -83,7 +77,6 @@ pub fn clock_correction(ahead_s: &[i64], one_suffices: bool) -> Option<i64> {
 }
 
 /// Whether two clocks, or two corrections, differ by enough to matter for certificates.
-#[must_use]
 pub const fn clocks_differ(one_s: i64, other_s: i64) -> bool {
     one_s.abs_diff(other_s) > CLOCK_TOLERANCE_S
 }

@@ -31,7 +31,6 @@ impl Backoff {
 /// The delay before retry number `attempt`, counted from 0. The caller draws `random` uniformly from all of `u32`.
 ///
 /// The delay is at least a quarter of `base`. Its upper bound doubles with each attempt until it reaches `cap`.
-#[must_use]
 pub fn delay(backoff: Backoff, attempt: u32, random: u32) -> Duration {
     let floor = (backoff.base / 4).min(backoff.cap);
     let bound = backoff
@@ -46,7 +45,6 @@ pub fn delay(backoff: Backoff, attempt: u32, random: u32) -> Duration {
 
 /// A random part of `within`, so that clients which are disconnected at the same moment do not reconnect at once. The
 /// caller draws `random` uniformly from all of `u32`.
-#[must_use]
 pub fn spread(within: Duration, random: u32) -> Duration {
     within.mul_f64(f64::from(random) / f64::from(u32::MAX))
 }

@@ -21,7 +21,6 @@ const LISTS_PER_MS: u32 = 20;
 pub const ACK_AFTER_MS_MAX: u32 = 500;
 
 /// The heartbeat interval of each session, in milliseconds.
-#[must_use]
 pub fn heartbeat_ms(sessions: usize) -> u32 {
     u32::try_from(sessions)
         .unwrap_or(u32::MAX)
@@ -31,7 +30,6 @@ pub fn heartbeat_ms(sessions: usize) -> u32 {
 /// Returns the interval to announce in the answer to a heartbeat, in milliseconds. It is `interval_ms`, shortened by
 /// less than 0.2 s so that the next heartbeat arrives together with about 200 others. Waking up costs a controller
 /// several times as much as answering. The result is never shortened below [`HEARTBEAT_MS_MIN`].
-#[must_use]
 pub fn aligned_heartbeat_ms(interval_ms: u32, now_ms: u64) -> u32 {
     if interval_ms < HEARTBEAT_MS_MIN + HEARTBEAT_ROUND_MS {
         return interval_ms;
@@ -41,7 +39,6 @@ pub fn aligned_heartbeat_ms(interval_ms: u32, now_ms: u64) -> u32 {
 }
 
 /// The period over which routers spread their reconnects after they all lost this controller at once, in milliseconds.
-#[must_use]
 pub fn reconnect_spread_ms(sessions: usize) -> u32 {
     let sessions = u32::try_from(sessions).unwrap_or(u32::MAX);
     (sessions.saturating_mul(1_000) / RETURNING_PER_SECOND).min(RECONNECT_SPREAD_MS_MAX)
@@ -49,7 +46,6 @@ pub fn reconnect_spread_ms(sessions: usize) -> u32 {
 
 /// How long routers hold back the acknowledgement of a new list, in milliseconds. They wait until the last router has
 /// the list, because reading an acknowledgement costs a controller about as much as sending the list.
-#[must_use]
 pub fn ack_after_ms(sessions: usize) -> u32 {
     (u32::try_from(sessions).unwrap_or(u32::MAX) / LISTS_PER_MS).min(ACK_AFTER_MS_MAX)
 }

@@ -20,7 +20,6 @@ pub struct Timing {
 impl Timing {
     /// The longest typical round trip between two members that these timeouts are made for. It is half of the heartbeat
     /// interval. With a longer round trip, writes go on, but elections may take several rounds.
-    #[must_use]
     pub const fn round_trip_ms_max(self) -> u64 {
         self.heartbeat_ms / 2
     }
@@ -67,13 +66,11 @@ pub enum Profile {
 
 impl Profile {
     /// The profile's name in the configuration.
-    #[must_use]
     pub fn as_str(self) -> &'static str {
         self.into()
     }
 
     /// The profile's timeouts.
-    #[must_use]
     pub const fn timing(self) -> Timing {
         match self {
             Self::Local => Timing {
@@ -90,7 +87,6 @@ impl Profile {
     }
 
     /// The fastest profile that tolerates this round trip, or `None` if there is none.
-    #[must_use]
     pub fn for_round_trip(round_trip_ms: u64) -> Option<Self> {
         Self::VARIANTS
             .iter()
@@ -117,7 +113,6 @@ impl FromStr for Profile {
 }
 
 /// The median. For an even number of values it is the lower one of the middle two; for none it is `None`.
-#[must_use]
 pub fn median<T: Ord + Copy>(measured: impl IntoIterator<Item = T>) -> Option<T> {
     let mut sorted: Vec<T> = measured.into_iter().collect();
     sorted.sort_unstable();
@@ -126,7 +121,6 @@ pub fn median<T: Ord + Copy>(measured: impl IntoIterator<Item = T>) -> Option<T>
 
 /// Returns the previously reported value until the measured one differs from it by more than a quarter. Otherwise a
 /// condition would be reported again at every measurement.
-#[must_use]
 pub fn steady(reported: Option<i64>, measured: i64) -> i64 {
     match reported {
         Some(reported) if reported.abs_diff(measured) <= reported.unsigned_abs() / 4 => reported,
@@ -135,7 +129,6 @@ pub fn steady(reported: Option<i64>, measured: i64) -> i64 {
 }
 
 /// A duration in whole milliseconds, at most `u64::MAX`.
-#[must_use]
 pub const fn millis(duration: Duration) -> u64 {
     duration
         .as_secs()

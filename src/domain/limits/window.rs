@@ -21,7 +21,6 @@ impl Window {
     pub const FIRST: Self = Self { bytes: 64 * 1024 };
 
     /// Size in bytes.
-    #[must_use]
     pub const fn bytes(self) -> u64 {
         self.bytes
     }

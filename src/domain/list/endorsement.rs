@@ -35,13 +35,11 @@ pub enum Rank {
 
 impl Rank {
     /// Returns the stable name of the rank.
-    #[must_use]
     pub fn as_str(self) -> &'static str {
         self.into()
     }
 
     /// The number on the wire and on disk. 0 means "absent", because older builds do not state a rank.
-    #[must_use]
     pub const fn to_wire(self) -> u32 {
         match self {
             Self::Unsigned => 1,
@@ -51,7 +49,6 @@ impl Rank {
     }
 
     /// Returns `None` for 0 and for ranks of newer builds.
-    #[must_use]
     pub const fn from_wire(rank: u32) -> Option<Self> {
         match rank {
             1 => Some(Self::Unsigned),
@@ -73,7 +70,6 @@ impl fmt::Display for Rank {
 ///
 /// A cluster that shrinks to one voter keeps its rank: a second voter of the previous list also signs the list that
 /// shrinks the cluster. After that, the remaining voter signs alone.
-#[must_use]
 pub fn rank(list: &ControllerList, held: Option<(&ControllerList, Rank)>, signers: &BTreeSet<ControllerId>) -> Rank {
     if !list
         .voter_sets()
@@ -100,7 +96,6 @@ pub fn rank(list: &ControllerList, held: Option<(&ControllerList, Rank)>, signer
 
 /// Whether a list can be published with these signatures. The routers that hold the previously published list must
 /// accept it.
-#[must_use]
 pub fn is_enough(
     list: &ControllerList,
     published: Option<(&ControllerList, Rank)>,
@@ -117,7 +112,6 @@ pub fn is_enough(
 }
 
 /// Fewest signers for the highest rank: a majority of the list's largest voter set, and at least `SIGNERS_MIN`.
-#[must_use]
 pub fn signers_needed(list: &ControllerList) -> usize {
     list.voter_sets()
         .iter()
@@ -129,7 +123,6 @@ pub fn signers_needed(list: &ControllerList) -> usize {
 
 /// The signers whose signatures are sent with a list: as many as its rank requires, and one more in case a certificate
 /// expires.
-#[must_use]
 pub fn signers_sent(list: &ControllerList, signers: &BTreeSet<ControllerId>) -> BTreeSet<ControllerId> {
     let mut sent = BTreeSet::new();
     for set in list.voter_sets() {

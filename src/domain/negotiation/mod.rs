@@ -18,7 +18,6 @@ impl ProtocolVersion {
     pub const STRUCTURED: Self = Self(NonZeroU32::MIN.saturating_add(1));
 
     /// Returns `None` for 0.
-    #[must_use]
     pub const fn new(version: u32) -> Option<Self> {
         match NonZeroU32::new(version) {
             Some(version) => Some(Self(version)),
@@ -27,13 +26,11 @@ impl ProtocolVersion {
     }
 
     /// Whether lists state their cluster and version, so that they can be compared, signed, and sent in a sequence.
-    #[must_use]
     pub fn has_versioned_lists(self) -> bool {
         self >= Self::STRUCTURED
     }
 
     /// The version as a number.
-    #[must_use]
     pub const fn get(self) -> u32 {
         self.0.get()
     }
@@ -81,14 +78,12 @@ impl ProtocolRange {
     };
 
     /// Returns `None` if `min` is newer than `max`.
-    #[must_use]
     pub fn new(min: ProtocolVersion, max: ProtocolVersion) -> Option<Self> {
         (min <= max).then_some(Self { min, max })
     }
 
     /// Decodes a range. If both numbers are 0, the router's build predates these fields. If only one number is 0, the
     /// range has one version.
-    #[must_use]
     pub fn from_wire(min: u32, max: u32) -> Option<Self> {
         match (ProtocolVersion::new(min), ProtocolVersion::new(max)) {
             (None, None) => Some(Self::UNVERSIONED),
@@ -98,13 +93,11 @@ impl ProtocolRange {
     }
 
     /// Oldest version of the range.
-    #[must_use]
     pub const fn min(self) -> ProtocolVersion {
         self.min
     }
 
     /// Newest version of the range.
-    #[must_use]
     pub const fn max(self) -> ProtocolVersion {
         self.max
     }
@@ -115,13 +108,11 @@ impl ProtocolRange {
     }
 
     /// Whether this range contains the whole other range.
-    #[must_use]
     pub fn covers(self, other: Self) -> bool {
         self.min <= other.min && other.max <= self.max
     }
 
     /// The versions that both ranges contain; `None` if there are none.
-    #[must_use]
     pub fn intersect(self, other: Self) -> Option<Self> {
         Self::new(self.min.max(other.min), self.max.min(other.max))
     }
@@ -186,13 +177,11 @@ pub enum Incompatible {
 
 impl Incompatible {
     /// Stable code. New ones are added; existing ones never change.
-    #[must_use]
     pub fn code(&self) -> &'static str {
         self.into()
     }
 
     /// What the operator can do.
-    #[must_use]
     pub fn hint(&self) -> &'static str {
         match self {
             Self::Protocol { ours, theirs } if theirs.max < ours.min => "upgrade the router",

@@ -74,7 +74,6 @@ impl ConnectedRouters {
 
     /// Whether every other router is disconnected. Until then, a router may be missing because it lost its controller
     /// just before the first report.
-    #[must_use]
     pub const fn is_complete(&self) -> bool {
         self.is_complete
     }

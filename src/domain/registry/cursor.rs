@@ -35,7 +35,6 @@ pub struct InvalidCursor;
 
 impl Cursor {
     /// Compares a consumer's cursor with the state that this controller has `applied`.
-    #[must_use]
     pub fn resume_at(&self, applied: &Self) -> Resumption {
         if self.identity.cluster != applied.identity.cluster {
             return Resumption::OtherCluster;

@@ -30,7 +30,6 @@ pub struct JournalPage<'a> {
 
 impl RouterJournal {
     /// An empty journal for a state that has applied this log index.
-    #[must_use]
     pub const fn starting_after(index: u64) -> Self {
         Self {
             changes: VecDeque::new(),
@@ -39,7 +38,6 @@ impl RouterJournal {
     }
 
     /// A consumer whose cursor is before this log index has missed something.
-    #[must_use]
     pub fn newest(&self) -> u64 {
         self.changes.back().map_or(self.complete_after, |(index, _)| *index)
     }
@@ -75,7 +73,6 @@ impl RouterJournal {
     }
 
     /// The first changes after a log index; `None` if some of them are no longer known.
-    #[must_use]
     pub fn page_after(&self, index: u64) -> Option<JournalPage<'_>> {
         if index < self.complete_after {
             return None;

@@ -48,7 +48,6 @@ impl ContactWindow {
     /// `members_ms` says for how long each member knows its own sessions, and has `None` for a member that does not
     /// report. `no_removal_ms` is the time since a member was last removed, which has taken its memory of sessions with
     /// it.
-    #[must_use]
     pub fn new(now_ms: u64, members_ms: &[Option<u64>], no_removal_ms: u64, lost_after_ms: u64) -> Self {
         let all_report = members_ms.iter().all(Option::is_some);
         // `None` is the least value, so one member that does not report makes this 0.
@@ -64,14 +63,12 @@ impl ContactWindow {
     }
 
     /// For how long the controllers together know of every session.
-    #[must_use]
     pub const fn complete_ms(&self) -> u64 {
         self.complete_ms
     }
 
     /// Returns a router's silence. It counts from the stored time or from the last contact that a controller remembers,
     /// whichever is later.
-    #[must_use]
     pub fn silence(&self, router: LastSeen) -> Silence {
         let contact_ms = self.contact_ms(router);
         let has_stored = self.trusts_stored && router.gone_since_ms > 0;
@@ -87,7 +84,6 @@ impl ContactWindow {
 
     /// Returns the time to store for a router, or 0 to clear the stored time. Returns `None` if the stored time is
     /// right.
-    #[must_use]
     pub fn next_mark(&self, router: LastSeen) -> Option<u64> {
         let is_marked = router.gone_since_ms > 0;
         let contact_at_ms = self.now_ms.saturating_sub(self.contact_ms(router));

@@ -34,7 +34,6 @@ pub struct Bearer {
 
 impl Caller {
     /// The verified certificate, if there is one.
-    #[must_use]
     pub fn bearer(&self) -> Option<Bearer> {
         match self {
             Self::Verified(principal, made_s) => Some(Bearer {
@@ -46,7 +45,6 @@ impl Caller {
     }
 
     /// The role of a verified certificate.
-    #[must_use]
     pub const fn role(&self) -> Option<&Role> {
         match self {
             Self::Verified(principal, _) => Some(&principal.role),
@@ -55,7 +53,6 @@ impl Caller {
     }
 
     /// The issue time of a verified certificate, in seconds since 1970.
-    #[must_use]
     pub const fn made_s(&self) -> Option<u64> {
         match self {
             Self::Verified(_, made_s) => Some(*made_s),
@@ -64,13 +61,11 @@ impl Caller {
     }
 
     /// Whether the caller came over TLS without a valid certificate.
-    #[must_use]
     pub const fn is_stranger(&self) -> bool {
         matches!(self, Self::Anonymous | Self::Lapsed(_))
     }
 
     /// Whether the caller may send messages in the name of this router.
-    #[must_use]
     pub fn may_speak_for_router(&self, router: &RouterId) -> bool {
         match self {
             Self::Plain => true,
@@ -86,7 +81,6 @@ impl Caller {
     }
 
     /// Whether the caller may send messages in the name of this controller.
-    #[must_use]
     pub fn may_speak_for_controller(&self, id: ControllerId) -> bool {
         match self {
             Self::Plain => true,
@@ -209,7 +203,6 @@ pub const TABLE: &[(&str, Access)] = &[
 ];
 
 /// The access rule of an RPC, given its path (`/package.Service/Method`).
-#[must_use]
 pub fn access(path: &str) -> Option<Access> {
     TABLE
         .iter()
@@ -250,13 +243,11 @@ pub enum Denial {
 
 impl Denial {
     /// Stable code. New ones are added; existing ones never change.
-    #[must_use]
     pub fn code(self) -> &'static str {
         self.into()
     }
 
     /// What the caller or the operator can do.
-    #[must_use]
     pub const fn hint(self) -> &'static str {
         match self {
             Self::Unknown => "check the port: the peer, router and admin services use different ports",

@@ -105,7 +105,6 @@ pub enum Change {
 
 impl Change {
     /// The feature level that every member must be able to read before this change is written.
-    #[must_use]
     pub fn level(&self) -> FeatureLevel {
         match self {
             Self::Announce(Announcement { start: Some(_), .. }) => FeatureLevel::FOUR,
@@ -235,7 +234,6 @@ pub enum RegistrationRefusal {
 
 impl RegistrationRefusal {
     /// Stable code: the `reason` that routers and logs show. New ones are added; existing ones never change.
-    #[must_use]
     pub fn code(&self) -> &'static str {
         self.into()
     }
@@ -303,13 +301,11 @@ pub enum CommandRefusal {
 
 impl CommandRefusal {
     /// Stable code. New ones are added; existing ones never change.
-    #[must_use]
     pub fn code(&self) -> &'static str {
         self.into()
     }
 
     /// What the operator can do; empty if the message already says it.
-    #[must_use]
     pub const fn hint(&self) -> &'static str {
         match self {
             Self::NotAllUpgraded => "upgrade every controller first: `pilothouse cluster status` shows their versions",

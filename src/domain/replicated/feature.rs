@@ -50,7 +50,6 @@ impl FeatureLevel {
     pub const OF_PREVIOUS_RELEASE: Self = Self::TEN;
 
     /// Returns `None` for 0, which means "absent" on the wire.
-    #[must_use]
     pub const fn new(level: u32) -> Option<Self> {
         match NonZeroU32::new(level) {
             Some(level) => Some(Self(level)),
@@ -59,7 +58,6 @@ impl FeatureLevel {
     }
 
     /// The level as a number.
-    #[must_use]
     pub const fn get(self) -> u32 {
         self.0.get()
     }
@@ -101,7 +99,6 @@ pub struct Announcement {
 impl Announcement {
     /// Whether both come from the same controller and data directory, and announce the same build. Only `start` may
     /// differ.
-    #[must_use]
     pub fn is_same_build(&self, other: &Self) -> bool {
         let with_other_start = Self {
             start: other.start,
@@ -111,7 +108,6 @@ impl Announcement {
     }
 
     /// Whether the build can read what a cluster of this level writes.
-    #[must_use]
     pub fn reads(&self, level: FeatureLevel) -> bool {
         self.level_min <= level && level <= self.level_max
     }

@@ -51,7 +51,6 @@ impl fmt::Debug for Opener {
 
 impl Invitation {
     /// An unused invitation for a voter.
-    #[must_use]
     pub const fn new(
         controller: ControllerId,
         peer: Endpoint,
@@ -100,14 +99,12 @@ impl Invitation {
 
 /// Returns those of the `ready` learners that are promoted now. The result leaves an odd number of voters, because an
 /// even number tolerates no more failures than the odd number below it.
-#[must_use]
 pub fn promoted(voters: usize, ready: &[ControllerId]) -> &[ControllerId] {
     let needed = if voters.is_multiple_of(2) { 1 } else { 2 };
     ready.get(..needed).unwrap_or_default()
 }
 
 /// Whether controllers with these peer addresses collide, if each also takes the next three ports.
-#[must_use]
 pub fn shares_ports(one: &Endpoint, other: &Endpoint) -> bool {
     one.host() == other.host() && one.port().abs_diff(other.port()) < 4
 }

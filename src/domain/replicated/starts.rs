@@ -37,7 +37,6 @@ pub struct Lineage {
 
 impl Lineage {
     /// The start after `last` on the same data directory. `None` stands for a directory without a recorded start.
-    #[must_use]
     pub fn next(last: Option<Self>, boot: BootId) -> Self {
         let Some(Self { start, mut earlier }) = last else {
             return Self {
@@ -62,7 +61,6 @@ impl Lineage {
     ///
     /// If more than `EARLIER_BOOTS_MAX` starts have followed `seen`, its boot id is no longer in `earlier`, and this
     /// start is accepted unchecked. The controller has then restarted that often without meeting a peer.
-    #[must_use]
     pub fn continues(&self, seen: Start) -> bool {
         if self.start.number <= seen.number {
             return self.start == seen;
@@ -91,7 +89,6 @@ impl AcknowledgedLog {
 
     /// Whether a member has lost an entry, if it reports to the leader of this term that it does not have the entry at
     /// `index`.
-    #[must_use]
     pub fn has_lost(&self, term: u64, index: u64) -> bool {
         let in_this_term = self
             .latest

@@ -187,20 +187,17 @@ pub enum TokenRefusal {
 impl TokenRefusal {
     /// Stable code for logs, events, metrics, and messages between controllers. New ones are added; existing ones never
     /// change.
-    #[must_use]
     pub fn code(self) -> &'static str {
         self.into()
     }
 
     /// The refusal with this code.
-    #[must_use]
     pub fn from_code(code: &str) -> Option<Self> {
         code.parse().ok()
     }
 
     /// The code that the client receives. It reveals nothing, not even whether the token exists, unless the secret
     /// matched.
-    #[must_use]
     pub fn public_code(self) -> &'static str {
         match self {
             Self::Unknown | Self::WrongSecret => "token_refused",
@@ -209,19 +206,16 @@ impl TokenRefusal {
     }
 
     /// The refusal that a client can infer from a [`Self::public_code`].
-    #[must_use]
     pub fn from_public_code(code: &str) -> Option<Self> {
         Self::from_code(code).or_else(|| (code == Self::Unknown.public_code()).then_some(Self::Unknown))
     }
 
     /// Whether another attempt with the same token is refused too, by every controller.
-    #[must_use]
     pub const fn is_final(self) -> bool {
         !matches!(self, Self::Full | Self::NotAllUpgraded)
     }
 
     /// The message that the client receives.
-    #[must_use]
     pub fn public_message(self) -> String {
         match self {
             Self::Unknown | Self::WrongSecret => "the token is not accepted".to_owned(),
@@ -230,7 +224,6 @@ impl TokenRefusal {
     }
 
     /// What the client or the operator can do.
-    #[must_use]
     pub const fn hint(self) -> &'static str {
         match self {
             Self::Unknown | Self::WrongSecret => {
@@ -270,7 +263,6 @@ pub type Tokens = BTreeMap<TokenId, TokenRecord>;
 
 impl TokenRecord {
     /// Number of routers that may use the token.
-    #[must_use]
     pub fn uses(&self) -> usize {
         self.shared.as_ref().map_or(1, |shared| shared.uses.get() as usize)
     }
@@ -284,7 +276,6 @@ impl TokenRecord {
     }
 
     /// Hash of the key with which this router has used the token; `None` if it has not, or was forgotten since.
-    #[must_use]
     pub fn key_of(&self, router: &RouterId) -> Option<&Sha256> {
         match &self.shared {
             Some(shared) => shared.users.get(router).filter(|key| **key != FORGOTTEN_KEY),
@@ -295,7 +286,6 @@ impl TokenRecord {
     /// Whether this is a lasting token, and a router that first registered at this time is one of its routers. Those
     /// are the routers that have used it, and the others with its prefix that came later. A recovery loses the users,
     /// but not that order.
-    #[must_use]
     pub fn owns(&self, router: &str, registered_ms: u64) -> bool {
         let Some(lasting) = &self.lasting else { return false };
         if !router.starts_with(self.subject.as_str()) {
@@ -306,14 +296,12 @@ impl TokenRecord {
     }
 
     /// The silence after which the leader forgets the routers of this token; `None` if it does not.
-    #[must_use]
     pub fn forget_after_ms(&self) -> Option<u64> {
         let lasting = self.lasting.as_ref().filter(|_| self.expires_ms == NEVER_MS)?;
         lasting.rule.forget_after_ms.map(NonZeroU64::get)
     }
 
     /// Whether this is the hash of the token's secret.
-    #[must_use]
     pub fn has_secret(&self, secret_sha256: &Sha256) -> bool {
         equal_in_constant_time(&self.secret_sha256, secret_sha256)
     }

@@ -47,7 +47,6 @@ pub(crate) struct BenchReport {
     pub verdict: String,
 }
 
-#[must_use]
 pub(crate) fn table(report: &BenchReport, style: Style) -> String {
     let BenchReport {
         clients,
@@ -83,7 +82,6 @@ pub(crate) fn table(report: &BenchReport, style: Style) -> String {
 }
 
 /// What the numbers mean for an operator.
-#[must_use]
 pub(crate) fn verdict(report: &BenchReport) -> String {
     let BenchReport {
         clients,

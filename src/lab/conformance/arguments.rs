@@ -107,7 +107,6 @@ pub enum ReportForm {
 
 impl RouterConformance {
     /// The selected cases, in the order in which they run.
-    #[must_use]
     pub fn chosen(&self) -> Vec<Case> {
         let all = self.cases.contains(&CaseSelection::All);
         Case::ALL

@@ -4,7 +4,6 @@ use pilothouse_conformance::{Outcome, Report};
 use pilothouse_console::output::console::{Style, Tone};
 use pilothouse_console::output::table::{Table, facts};
 
-#[must_use]
 pub(crate) fn table(report: &Report, style: Style) -> String {
     let mut findings = Table::new(&["CASE", "OUTCOME", "EXPECTED", "SEEN"]);
     for finding in &report.findings {

@@ -43,7 +43,6 @@ pub struct Alert {
 }
 
 /// The alert for an event, if its severity is high enough.
-#[must_use]
 pub(super) fn alert(record: &EventRecord, reporter: &Reporter, config: &AlertsConfig) -> Option<Alert> {
     if record.severity < config.severity {
         return None;

@@ -55,7 +55,6 @@ pub struct RemoteAlerts {
 }
 
 /// Creates both halves. Events below the severity `least` are ignored, so that they take no space.
-#[must_use]
 pub fn remote_alerts(metrics: AlertMetrics, least: Severity) -> (AlertSource, RemoteAlerts) {
     let (sender, receiver) = mpsc::channel(ALERTS_WAITING_MAX);
     let shared = Arc::new(Shared {
@@ -101,7 +100,6 @@ impl AlertSource {
     }
 
     /// The routers whose conditions are kept.
-    #[must_use]
     pub fn sources(&self) -> Vec<String> {
         self.shared.lock().0.sources()
     }

@@ -51,7 +51,6 @@ pub struct AlertsConfig {
 
 impl AlertsConfig {
     /// The default settings for an Alertmanager.
-    #[must_use]
     pub fn to(to: Endpoint) -> Self {
         Self {
             to,
@@ -64,12 +63,10 @@ impl AlertsConfig {
     }
 
     /// The URL to which alerts are posted.
-    #[must_use]
     pub fn url(&self) -> String {
         format!("{}{}", self.to, self.path())
     }
 
-    #[must_use]
     pub fn path(&self) -> String {
         format!("{}{PATH}", self.prefix)
     }

@@ -98,12 +98,10 @@ impl Problems {
         });
     }
 
-    #[must_use]
     pub fn is_empty(&self) -> bool {
         self.0.is_empty()
     }
 
-    #[must_use]
     pub fn into_invalid(self) -> InvalidConfig {
         InvalidConfig { problems: self.0 }
     }

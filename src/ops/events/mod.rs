@@ -80,7 +80,6 @@ impl Default for Events {
 
 impl Events {
     /// Creates a ring and registers `pilothouse_events_total{kind}` and `pilothouse_events_lasting{kind}`.
-    #[must_use]
     pub fn new(registry: &mut Registry) -> Self {
         let metrics = EventMetrics::new(registry);
         // Exports every kind as 0 first, because a rate needs a value from before the first event.
@@ -128,19 +127,16 @@ impl Events {
     }
 
     /// The recent events, oldest first.
-    #[must_use]
     pub fn kept(&self) -> Vec<NumberedEvent> {
         self.after(0).events
     }
 
     /// The events after a number, oldest first, as far as they are kept.
-    #[must_use]
     pub fn after(&self, number: u64) -> Page {
         self.ring.lock().after(number)
     }
 
     /// The active conditions, with the time at which each started.
-    #[must_use]
     pub fn active_conditions(&self) -> Vec<NumberedEvent> {
         self.ring.lock().active_conditions()
     }
@@ -151,7 +147,6 @@ impl Events {
     }
 
     /// Follows the number of the newest event; 0 if there is none.
-    #[must_use]
     pub fn newest(&self) -> watch::Receiver<u64> {
         self.newest.subscribe()
     }
@@ -192,7 +187,6 @@ impl Events {
 }
 
 /// The time since 1970 that this host's clock shows, or zero if it shows an earlier one.
-#[must_use]
 pub fn since_1970() -> Duration {
     SystemTime::now()
         .duration_since(SystemTime::UNIX_EPOCH)

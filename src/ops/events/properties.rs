@@ -11,20 +11,17 @@ pub const FACTS_MAX: usize = 8;
 
 impl Kind {
     /// The stable name.
-    #[must_use]
     pub fn as_str(self) -> &'static str {
         self.into()
     }
 
     /// Whether the kind with this name is one of the conditions that the controllers derive from the current health of
     /// a service's servers.
-    #[must_use]
     pub fn is_of_a_service(code: &str) -> bool {
         Self::named(code).is_some_and(|kind| kind.row().reporter == Reporter::Overview)
     }
 
     /// Whether several controllers may report one condition of the kind with this name.
-    #[must_use]
     pub fn is_of_the_cluster(code: &str) -> bool {
         Self::named(code).is_some_and(|kind| kind.row().reporter.is_cluster_wide())
     }
@@ -41,14 +38,12 @@ impl Kind {
 
 impl Event {
     /// The stable name of the kind.
-    #[must_use]
     pub fn code(&self) -> &'static str {
         self.kind().as_str()
     }
 
     /// Whether several controllers may report the event. Its source is then the cluster, so that all reports are one
     /// event and one alert.
-    #[must_use]
     pub const fn is_cluster_wide(&self) -> bool {
         self.kind().row().reporter.is_cluster_wide()
     }

@@ -47,7 +47,6 @@ pub struct EventRecord {
 
 impl EventRecord {
     /// Creates the record of an event that `source`, this process, raised. `instance` identifies its present start.
-    #[must_use]
     pub fn of(recorded: &NumberedEvent, instance: u64, source: &str) -> Self {
         let event = &recorded.event;
         let source = if event.is_cluster_wide() { CLUSTER } else { source };

@@ -32,12 +32,10 @@ pub enum Phase {
 
 impl Phase {
     /// The stable name.
-    #[must_use]
     pub fn as_str(self) -> &'static str {
         self.into()
     }
 
-    #[must_use]
     pub fn from_name(name: &str) -> Option<Self> {
         name.parse().ok()
     }

@@ -18,12 +18,10 @@ pub enum Severity {
 
 impl Severity {
     /// The stable name.
-    #[must_use]
     pub fn as_str(self) -> &'static str {
         self.into()
     }
 
-    #[must_use]
     pub fn from_name(name: &str) -> Option<Self> {
         name.parse().ok()
     }

@@ -30,7 +30,6 @@ impl fmt::Debug for Check {
 }
 
 /// Runs all checks. Returns whether all passed, and a report with one line per check.
-#[must_use]
 pub fn report(checks: &[Check]) -> (bool, String) {
     let mut ready = true;
     let mut lines = String::new();

@@ -31,7 +31,6 @@ pub struct Liveness {
 
 impl Liveness {
     /// Starts the time for a component that must answer from now on. The name appears in the error.
-    #[must_use]
     pub fn new(component: &'static str) -> Self {
         Self {
             component,
@@ -53,7 +52,6 @@ impl Liveness {
     }
 
     /// A check that fails while the component is stuck.
-    #[must_use]
     pub fn check(&self) -> Check {
         let Self {
             component,

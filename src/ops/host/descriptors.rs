@@ -23,7 +23,6 @@ pub fn raise_limit() -> io::Result<u64> {
 }
 
 /// The soft limit of open descriptors; `u64::MAX` if it is unknown.
-#[must_use]
 pub fn limit() -> u64 {
     getrlimit(Resource::RLIMIT_NOFILE).map_or(u64::MAX, |(soft, _)| widened(soft))
 }
@@ -43,7 +42,6 @@ pub(crate) fn open() -> io::Result<u64> {
 }
 
 /// The present shortage. `None` also if the system does not count open descriptors.
-#[must_use]
 pub fn shortage() -> Option<Event> {
     let limit = limit();
     let open = match open() {
@@ -60,7 +58,6 @@ const fn is_short(open: u64, limit: u64) -> bool {
 }
 
 /// Whether an operation failed because the process or the system has no descriptor left.
-#[must_use]
 pub fn is_exhausted(error: &io::Error) -> bool {
     error
         .raw_os_error()

@@ -87,7 +87,6 @@ impl SideTasks {
 }
 
 /// The text with which a task has panicked.
-#[must_use]
 pub fn panic_message(fault: JoinError) -> String {
     let Ok(payload) = fault.try_into_panic() else {
         return "cancelled".to_owned();

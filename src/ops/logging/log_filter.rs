@@ -13,7 +13,6 @@ pub fn install(filter: &str, apply: impl Fn(&str) -> Result<(), String> + Send +
 }
 
 /// The filter in effect; `None` in a program that sets up its own log.
-#[must_use]
 pub fn current() -> Option<String> {
     FILTER.lock().as_ref().map(|(filter, _)| filter.clone())
 }

@@ -91,7 +91,6 @@ pub fn flush() {
 }
 
 /// The newest lines of the log.
-#[must_use]
 pub fn tail() -> String {
     let Some(queue) = LOG.get() else {
         return String::new();

@@ -23,7 +23,6 @@ pub struct LogThrottle {
 
 impl LogThrottle {
     /// Allows the first line.
-    #[must_use]
     pub const fn new() -> Self {
         Self {
             last_ms: AtomicU64::new(0),
@@ -31,7 +30,6 @@ impl LogThrottle {
     }
 
     /// Whether the line may be written now. If so, the next minute begins.
-    #[must_use]
     pub fn allow(&self) -> bool {
         self.allow_at(now_ms())
     }
@@ -55,7 +53,6 @@ pub struct KeyedLogThrottle {
 
 impl KeyedLogThrottle {
     /// Allows the first line of each kind.
-    #[must_use]
     pub const fn new() -> Self {
         Self {
             kinds: Mutex::new(BTreeMap::new()),
@@ -63,7 +60,6 @@ impl KeyedLogThrottle {
     }
 
     /// If the line may be written now, returns how many lines it stands for: itself, and those left out before it.
-    #[must_use]
     pub fn allow(&self, kind: &'static str) -> Option<u64> {
         self.allow_at(kind, now_ms())
     }

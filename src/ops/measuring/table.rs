@@ -135,7 +135,6 @@ macro_rules! metrics {
             $vis const DECLARED: &[$crate::measuring::table::Declared] = &[$($crate::declared!($kind $([$($label),+])? $name, $help)),+];
 
             /// Creates the metrics, and registers them.
-            #[must_use]
             $vis fn new(registry: &mut $crate::measuring::table::Registry) -> Self {
                 let new = Self::default();
                 $($crate::measuring::table::Metric::register(&new.$field, registry, &$crate::declared!($kind $name, $help));)+

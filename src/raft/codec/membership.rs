@@ -21,7 +21,6 @@ type RaftMembership = openraft::Membership<u64, NodeRecord>;
 // This compiles only if `RaftMembership` is the type that openraft stores.
 const _: fn(openraft::alias::StoredMembershipOf<TypeConfig>) -> RaftMembership = |stored| stored.membership().clone();
 
-#[must_use]
 pub fn membership_from_raft(membership: &RaftMembership) -> Membership {
     let mut voter_sets = Vec::new();
     for ids in membership.get_joint_config() {
@@ -59,7 +58,6 @@ pub(crate) fn records<'a>(
 
 /// Encodes a membership for the file `FORMER` of a data directory. That file names the members of the cluster that this
 /// one was recovered or restored from.
-#[must_use]
 pub fn membership_to_bytes(membership: &Membership) -> Vec<u8> {
     encode(membership).encode_to_vec()
 }

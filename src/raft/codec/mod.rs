@@ -84,13 +84,11 @@ struct StoredEntry {
     command: Option<Bytes>,
 }
 
-#[must_use]
 pub fn encode_entry(entry: &Entry) -> Bytes {
     stored_entry(entry).encode_to_vec().into()
 }
 
 /// Size of the command's log entry at the largest possible position.
-#[must_use]
 pub fn entry_bytes_max(command: &EncodedCommand) -> usize {
     let log_id = log_id_at(LogPosition {
         term: u64::MAX,
@@ -162,13 +160,11 @@ fn decode_frame(bytes: Bytes) -> Result<(LogId, StoredEntry), CodecError> {
     Ok((decode_log_id(&log_id), entry))
 }
 
-#[must_use]
 pub fn encode_log_id(log_id: &LogId) -> store::LogId {
     let LogPosition { term, index } = position(log_id);
     store::LogId { term, index }
 }
 
-#[must_use]
 pub fn decode_log_id(log_id: &store::LogId) -> LogId {
     log_id_at(LogPosition {
         term: log_id.term,
@@ -176,7 +172,6 @@ pub fn decode_log_id(log_id: &store::LogId) -> LogId {
     })
 }
 
-#[must_use]
 pub fn encode_vote(vote: &Vote) -> store::Vote {
     store::Vote {
         term: vote.leader_id.term,
@@ -185,7 +180,6 @@ pub fn encode_vote(vote: &Vote) -> store::Vote {
     }
 }
 
-#[must_use]
 pub fn decode_vote(vote: &store::Vote) -> Vote {
     Vote {
         leader_id: LeaderId::new(vote.term, vote.voted_for),
@@ -193,7 +187,6 @@ pub fn decode_vote(vote: &store::Vote) -> Vote {
     }
 }
 
-#[must_use]
 pub fn position(log_id: &LogId) -> LogPosition {
     LogPosition {
         term: log_id.committed_leader_id().term,
@@ -201,7 +194,6 @@ pub fn position(log_id: &LogId) -> LogPosition {
     }
 }
 
-#[must_use]
 pub fn log_id_at(position: LogPosition) -> LogId {
     LogId::new_term_index(position.term, position.index)
 }

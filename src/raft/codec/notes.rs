@@ -8,7 +8,6 @@ use pilothouse_domain::certificates::{RouterCertificate, RouterNotes, Upkeep};
 use pilothouse_proto::store;
 
 /// Encodes notes as the message of `proto/store.proto`. An unknown certificate leaves its fields empty.
-#[must_use]
 pub fn encode_notes(notes: &RouterNotes) -> store::RouterNotes {
     let certificate = notes.certificate;
     store::RouterNotes {
@@ -23,7 +22,6 @@ pub fn encode_notes(notes: &RouterNotes) -> store::RouterNotes {
 }
 
 /// Decodes notes. The certificate counts as unknown unless the hash of its key has 32 bytes.
-#[must_use]
 pub fn decode_notes(wire: &store::RouterNotes) -> RouterNotes {
     let key = wire.key_sha256.as_slice().try_into().ok();
     let certificate = key.map(|key| RouterCertificate::new(key, wire.made_s, wire.not_after_s, wire.issuer_s));

@@ -41,7 +41,6 @@ impl Threads {
         })
     }
 
-    #[must_use]
     pub const fn borrowed(handle: Handle) -> Self {
         Self { handle, own: None }
     }

@@ -100,7 +100,6 @@ pub enum Obstacle {
 
 impl Obstacle {
     /// What the operator can do.
-    #[must_use]
     pub const fn hint(&self) -> &'static str {
         match self {
             Self::Unreachable(_) => {

@@ -74,7 +74,6 @@ impl PeerRecord {
     }
 
     /// The controller's record for the membership, under this id and without a zone.
-    #[must_use]
     pub fn member(&self, id: ControllerId) -> Member {
         Member {
             id,
@@ -89,7 +88,6 @@ impl PeerRecord {
     }
 
     /// The statement of the controller's build, in the form in which the log stores it, but without the start.
-    #[must_use]
     pub fn announcement(&self, controller: ControllerId) -> Announcement {
         Announcement {
             controller,
@@ -103,7 +101,6 @@ impl PeerRecord {
     }
 
     /// The announcement in a cluster at this feature level. From [`FeatureLevel::FOUR`] on it includes the start.
-    #[must_use]
     pub fn announcement_at(&self, controller: ControllerId, level: Option<FeatureLevel>) -> Announcement {
         let own_start = self.start.as_ref().map(|lineage| lineage.start);
         let start = if level >= Some(FeatureLevel::FOUR) {

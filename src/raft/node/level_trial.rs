@@ -27,7 +27,6 @@ pub const STATE_HASH_TIMEOUT: Duration = Duration::from_secs(10).saturating_add(
 
 impl Node {
     /// The announcement of this controller's build; `None` while the controller has no id.
-    #[must_use]
     pub fn announcement(&self) -> Option<Announcement> {
         self.me().id.map(|me| self.record().announcement(me))
     }

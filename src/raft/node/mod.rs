@@ -172,7 +172,6 @@ impl Node {
 
     /// The leader, if this controller heard from it within the lease, or within 1.5 s if that is longer. A leader returns
     /// itself while a majority responds.
-    #[must_use]
     pub fn live_leader(&self) -> Option<ControllerId> {
         let status = self.status();
         let silence = self.limits().silence;
@@ -187,13 +186,11 @@ impl Node {
 
     /// The time that a proposal would carry now, in milliseconds since 1970: this controller's clock, limited by those
     /// of the other members.
-    #[must_use]
     pub fn clock_ms(&self) -> u64 {
         self.clocks().now_ms()
     }
 
     /// A random number, uniform over all of `u32`, from the injected source.
-    #[must_use]
     pub fn random(&self) -> u32 {
         (self.inner.seams.random)()
     }
@@ -204,39 +201,33 @@ impl Node {
     }
 
     /// Free space on the disk of the data directory, in bytes; `None` if the system cannot tell.
-    #[must_use]
     pub fn free_bytes(&self) -> Option<u64> {
         self.inner.seams.free_space.free_bytes(self.inner.directory.path()).ok()
     }
 
     /// Free inodes on the same disk; `None` if it has no such limit.
-    #[must_use]
     pub fn free_inodes(&self) -> Option<u64> {
         pilothouse_storage::free_inodes(self.inner.directory.path())
     }
 
     /// Checks the files of the log, and returns one that was deleted or replaced under this process. The controller
     /// then takes no part in Raft. The result stays even if the file comes back.
-    #[must_use]
     pub fn lost_file(&self) -> Option<&std::path::Path> {
         self.inner.directory.lost_file()
     }
 
     /// Whether the lost files are back in their place, so that a restart loses nothing.
-    #[must_use]
     pub fn have_files_returned(&self) -> bool {
         self.inner.directory.have_files_returned()
     }
 
     /// Returns the member with the least free space, if that space is too little. A follower knows only its own disk.
-    #[must_use]
     pub fn disk_shortage(&self) -> Option<Shortage> {
         self.disk_shortages().into_iter().min_by_key(|short| short.free_mib)
     }
 
     /// Returns a voter that is short of space, if the live voters with enough space are no majority. New registrations
     /// must then wait.
-    #[must_use]
     pub fn majority_disk_shortage(&self) -> Option<Shortage> {
         let shortages = self.disk_shortages();
         if shortages.is_empty() {
@@ -323,7 +314,6 @@ impl Node {
 
     /// The header of a request to this member. It names the cluster, the sender and the target, and has the sender's
     /// timing settings.
-    #[must_use]
     pub fn header_to(&self, member: &Member) -> Header {
         let timing = Some(timing_to_wire(self.settings().timing()));
         Header {
@@ -346,7 +336,6 @@ impl Node {
     }
 
     /// A channel to the controller at an address. It connects on first use.
-    #[must_use]
     pub fn channel_at(&self, address: &Endpoint, expected: ControllerId) -> Channel {
         let addresses = vec![address.clone()];
         dial::channel(

@@ -75,20 +75,17 @@ impl Node {
 
     /// Members whose messages are rejected because they run on an older copy of their data directory, or lost
     /// entries that they had acknowledged.
-    #[must_use]
     pub fn rejected_members(&self) -> Vec<RejectedMember> {
         self.inner.peers.rejected(Instant::now())
     }
 
     /// How long ago a member last answered at its address; `None` if it never has. Every controller asks each member
     /// every few seconds.
-    #[must_use]
     pub fn silence_of(&self, member: ControllerId) -> Option<Duration> {
         Some(self.inner.peers.last_response(member)?.elapsed())
     }
 
     /// Whether a record is that of another process on this controller's data directory, or on a copy of it.
-    #[must_use]
     pub fn twin_in(&self, record: &PeerRecord) -> Option<Twin> {
         let own = self.inner.peers.own();
         let other = record.start.as_ref()?;
@@ -103,7 +100,6 @@ impl Node {
 
     /// Returns a leader whose log contradicts entries that are committed here. It is unknown which of the two logs is
     /// right.
-    #[must_use]
     pub fn conflicting_leader(&self) -> Option<ControllerId> {
         self.inner.peers.conflicting_leader(Instant::now())
     }

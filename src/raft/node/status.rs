@@ -34,7 +34,6 @@ pub enum RaftRole {
 
 impl RaftRole {
     /// Stable name, part of the JSON output: never change one.
-    #[must_use]
     pub fn as_str(self) -> &'static str {
         self.into()
     }
@@ -79,7 +78,6 @@ impl Status {
 
     /// Time since this controller last heard from a leader, or as a leader from a majority. `None` if it never has
     /// since its start.
-    #[must_use]
     pub fn leader_contact_age(&self) -> Option<Duration> {
         // A sole voter needs no response.
         if self.leads() && self.is_sole_voter {
@@ -89,13 +87,11 @@ impl Status {
     }
 
     /// Whether this controller leads, but no majority has responded to it yet.
-    #[must_use]
     pub fn leads_without_answers(&self) -> bool {
         self.leads() && self.leader_contact_age().is_none()
     }
 
     /// How many entries a member lags behind this leader; `None` if this controller does not lead, or does not know.
-    #[must_use]
     pub fn lag_entries(&self, member: ControllerId) -> Option<u64> {
         let matched = self.members.get(&member)?.matched?;
         Some(self.last_log?.saturating_sub(matched.index))

@@ -40,7 +40,6 @@ const PENDING_RESETS_MAX: usize = 32;
 
 impl Node {
     /// The peer service with its message limits. [`Node::serve_peers`] serves it.
-    #[must_use]
     pub fn peer_service(&self) -> RaftPeerServer<PeerService> {
         RaftPeerServer::new(PeerService::new(self.clone()))
             .max_decoding_message_size(PEER_MESSAGE_BYTES_MAX)

@@ -159,7 +159,6 @@ impl Links {
     }
 
     /// Typical round trips to all members that answered enough heartbeats recently.
-    #[must_use]
     pub fn round_trips(&self) -> Vec<RoundTrip> {
         self.round_trips_at(Instant::now())
     }
@@ -178,7 +177,6 @@ impl Links {
     }
 
     /// Timing settings of all members that sent them recently.
-    #[must_use]
     pub fn timings(&self) -> Vec<(ControllerId, Timing)> {
         self.timings_at(Instant::now())
     }

@@ -33,7 +33,6 @@ struct ActiveTransfer {
 
 impl SnapshotTransfers {
     /// Progress of the snapshot to a member; `None` if none is being sent.
-    #[must_use]
     pub fn to(&self, member: ControllerId) -> Option<Transfer> {
         let running = self.running.lock();
         let ActiveTransfer {

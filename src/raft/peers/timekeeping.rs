@@ -64,13 +64,11 @@ impl Timekeeper {
     }
 
     /// This machine's clock, right or wrong, in milliseconds since 1970. Sent to the other members.
-    #[must_use]
     pub fn shown_ms(&self) -> u64 {
         (self.clock)()
     }
 
     /// The time for proposals, in milliseconds since 1970: this machine's clock, limited by the other members' clocks.
-    #[must_use]
     pub fn now_ms(&self) -> u64 {
         let now_ms = self.monotonic_ms();
         let own_ms = offset_ms(self.shown_ms(), now_ms);
@@ -120,7 +118,6 @@ impl Timekeeper {
     /// Members whose clocks are wrong, and by how many seconds, which is negative for a clock that is behind. `own` is
     /// this controller. Each result is remembered, and is returned again until the skew differs from it by more than a
     /// quarter.
-    #[must_use]
     pub fn skewed(&self, own: ControllerId) -> Vec<(ControllerId, i64)> {
         let now_ms = self.monotonic_ms();
         let own_ms = offset_ms(self.shown_ms(), now_ms);
@@ -151,7 +148,6 @@ impl Timekeeper {
 
     /// By how many seconds `replicated_ms`, the time in the log, is ahead of `now_ms`; `None` if it is within what a
     /// correct leader may write. As in `skewed`, a small change returns the previous result again.
-    #[must_use]
     pub fn ahead_s(&self, replicated_ms: u64) -> Option<u64> {
         let by_ms = i64::try_from(replicated_ms.saturating_sub(self.now_ms())).unwrap_or(i64::MAX);
         let mut readings = self.readings.lock();

@@ -50,7 +50,6 @@ pub enum Error {
 
 impl Error {
     /// Whether data is missing or damaged, as opposed to out of reach or too new. Only then may a salvage drop any.
-    #[must_use]
     pub const fn is_damage(&self) -> bool {
         match self {
             Self::Log(error) | Self::Open(OpenError::Log { source: error, .. }) => matches!(
@@ -67,7 +66,6 @@ impl Error {
     }
 
     /// The message for an operator who already salvages the data, and needs no advice to do so.
-    #[must_use]
     pub fn while_salvaging(&self) -> String {
         let damage = match self {
             Self::Log(error) | Self::Open(OpenError::Log { source: error, .. }) => error.damage(),
@@ -181,7 +179,6 @@ pub fn save_former(path: &Path, members: &Membership) -> Result<(), Error> {
 
 /// The members from before the last recovery of the data directory at `path`; empty if there was none, or if the file
 /// cannot be read.
-#[must_use]
 pub fn former(path: &Path) -> Vec<Member> {
     let bytes = SideFile::former(path).load().unwrap_or_else(|error| {
         tracing::warn!(%error, "cannot read the members from before the recovery; this controller will not notice if they come back");

@@ -26,7 +26,6 @@ pub const STATE_HASH_SCHEME: u32 = 1;
 /// hash.
 const HASHING_MAX: usize = 2;
 
-#[must_use]
 pub fn hash(state: &ClusterState) -> StateHash {
     hash_in_steps(state, || ())
 }

@@ -64,13 +64,11 @@ impl From<Error> for io::Error {
 impl Error {
     /// Whether the cause is only a lack of disk space or file descriptors. Nothing is damaged, and a later attempt may
     /// succeed.
-    #[must_use]
     pub fn is_transient(&self) -> bool {
         matches!(self, Self::File(error) if error.is_transient())
     }
 
     /// Whether a newer build wrote the snapshot, and only a newer build can read it.
-    #[must_use]
     pub fn needs_newer_build(&self) -> bool {
         match self {
             Self::File(error) => matches!(error, SnapshotError::NewerFormat { .. }),

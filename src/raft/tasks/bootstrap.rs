@@ -69,7 +69,6 @@ impl Node {
 
     /// Why this initial member has no cluster yet. It is `None` before the first failed attempt, and after this
     /// controller has been enlisted or has formed the cluster.
-    #[must_use]
     pub fn founding_obstacle(&self) -> Option<Obstacle> {
         // The latest attempt may be some seconds older than this controller's enlistment.
         let is_waiting = self.me().is_blank() || (self.is_first_founder() && self.status().last_log.is_none());
@@ -80,7 +79,6 @@ impl Node {
     }
 
     /// Whether this is the initial member with the lowest id, which forms the cluster.
-    #[must_use]
     pub fn is_first_founder(&self) -> bool {
         match &self.settings().bootstrap {
             Bootstrap::InitialMembers(members) => members.iter().map(|member| member.id).min() == self.settings().id,

@@ -219,44 +219,37 @@ impl Agent {
     ///
     /// A borrowed value blocks the agent. Clone it in a statement of its own, and keep no borrow across a call, another
     /// borrow or an `await`.
-    #[must_use]
     pub fn lists(&self) -> watch::Receiver<Option<HeldList>> {
         self.lists.clone()
     }
 
     /// The list in use with its services, their primaries and their verdicts; `None` before the first list.
     /// [`Self::lists`] and [`Self::verdict_changes`] signal when it changes.
-    #[must_use]
     pub fn view(&self) -> Option<ListView> {
         ListView::with_verdicts(&self.verdicts.routing.borrow(), self.zone.as_ref())
     }
 
     /// Signals that the verdicts or the primaries in [`Self::view`] may have changed.
-    #[must_use]
     pub fn verdict_changes(&self) -> watch::Receiver<()> {
         self.verdicts.changes.subscribe()
     }
 
     /// Subscribes to the status: list, sessions, counters and failures. Borrow it as briefly as [`Self::lists`].
-    #[must_use]
     pub fn status(&self) -> watch::Receiver<AgentStatus> {
         self.status.clone()
     }
 
     /// Events and active conditions that an operator may have to act on.
-    #[must_use]
     pub fn events(&self) -> &Events {
         &self.side_tasks.events
     }
 
     /// The metrics, in the format of Prometheus.
-    #[must_use]
     pub fn registry(&self) -> &Arc<Registry> {
         &self.registry
     }
 
     /// Liveness and a status line for a service manager.
-    #[must_use]
     pub fn service_status(&self) -> ServiceStatus {
         let status = self.status();
         let events = self.events().clone();

@@ -40,7 +40,6 @@ pub enum Tier {
 
 impl Tier {
     /// Stable name, in the status and in events.
-    #[must_use]
     pub fn as_str(self) -> &'static str {
         self.into()
     }
@@ -98,7 +97,6 @@ pub struct Candidate {
 
 impl KnownControllers {
     /// Whether the list in use names this controller of this cluster.
-    #[must_use]
     pub fn is_member(&self, cluster: Option<ClusterId>, id: ControllerId) -> bool {
         self.list
             .as_ref()
@@ -106,14 +104,12 @@ impl KnownControllers {
     }
 
     /// Whether `cluster` is known and differs from the router's own.
-    #[must_use]
     pub fn is_foreign(&self, cluster: Option<ClusterId>) -> bool {
         self.cluster
             .is_some_and(|ours| cluster.is_some_and(|theirs| theirs != ours))
     }
 
     /// Whether to avoid this controller because it was removed from the cluster.
-    #[must_use]
     pub fn is_shunned(&self, id: ControllerId) -> bool {
         !self.last_resort && self.retired.contains(&id)
     }

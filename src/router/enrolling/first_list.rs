@@ -66,7 +66,6 @@ pub async fn first_list(config: RouterConfig, within: Duration) -> Result<HeldSt
 }
 
 /// The newest usable list in a data directory, even if a router runs there.
-#[must_use]
 pub fn saved_list(data_dir: &std::path::Path) -> Option<HeldStatus> {
     crate::list_store::newest(data_dir).map(|saved| HeldStatus::of(&saved.held))
 }

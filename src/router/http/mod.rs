@@ -19,7 +19,6 @@ use pilothouse_ops::host::side_tasks::SideTasks;
 
 impl Agent {
     /// Metrics, checks and routes for an HTTP server.
-    #[must_use]
     pub fn http_service(&self) -> HttpService {
         HttpService {
             registry: Arc::clone(self.registry()),

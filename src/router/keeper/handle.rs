@@ -126,7 +126,6 @@ impl KeeperHandle {
     }
 
     /// Returns a probe that tells whether the keeper responds.
-    #[must_use]
     pub fn liveness_probe(&self) -> LivenessProbe {
         LivenessProbe(self.requests.downgrade())
     }

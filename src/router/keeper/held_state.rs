@@ -38,7 +38,6 @@ impl HeldState {
     /// Starts with the best list in a data directory. If the newest list is lost, the previous one is used only if its
     /// rank is not below that of the floor. Otherwise it may be a false list that the newest one had corrected, so it
     /// only provides addresses.
-    #[must_use]
     pub fn from_loaded(loaded: SavedState, seeds: Vec<Endpoint>) -> Self {
         let outranked = |list: &Generation| loaded.trust.floor.is_some_and(|floor| list.held.rank < floor.rank);
         let (source, current, previous) = match (loaded.current, loaded.previous) {
@@ -69,7 +68,6 @@ impl HeldState {
 
     /// Continues from the state of an earlier keeper in this process if that is newer, because it may not have been
     /// saved. `self` is the state from the disk. Also returns whether the disk lags behind, so that a save is needed.
-    #[must_use]
     pub fn resumed(mut self, earlier: Option<&Self>) -> (Self, bool) {
         let Some(earlier) = earlier else { return (self, false) };
         // Meanwhile an operator may have assigned the router to another cluster.
@@ -155,20 +153,17 @@ impl HeldState {
     /// Whether this controller is a member of the newest list, and that list is in use. Contact with it resolves the
     /// conditions which say that the router runs on its previous list or on its seeds. This test is weaker than the
     /// confirmation in `contact`.
-    #[must_use]
     pub fn is_confirmed_by(&self, from: &SessionPeer) -> bool {
         self.source == Source::Newest && from.id.is_some_and(|id| self.is_member(from.cluster, id))
     }
 
     /// Whether the list in use names this controller of this cluster.
-    #[must_use]
     pub fn is_member(&self, cluster: Option<ClusterId>, id: ControllerId) -> bool {
         let list = self.held.list.as_ref().map(|held| &held.list);
         list.is_some_and(|list| cluster == Some(list.identity().cluster) && list.get(id).is_some())
     }
 
     /// The controller addresses that sessions choose from.
-    #[must_use]
     pub fn known(&self) -> KnownControllers {
         KnownControllers {
             cluster: self.trust.cluster,

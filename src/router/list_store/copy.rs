@@ -63,14 +63,12 @@ pub fn copy_state(original: &Path, to: &Path) -> io::Result<()> {
 }
 
 /// Whether [`copy_state`] has filled `dir` from `original`.
-#[must_use]
 pub fn is_copy_of(dir: &Path, original: &Path) -> bool {
     let recorded = read_path(&dir.join(COPIED_FROM));
     recorded.is_some() && recorded == original.canonicalize().ok()
 }
 
 /// Whether [`copy_state`] has last copied `original` to `dir`, which may be missing now.
-#[must_use]
 pub fn was_copied_to(original: &Path, dir: &Path) -> bool {
     let recorded = read_path(&original.join(COPIED_TO));
     recorded.is_some() && recorded == std::path::absolute(dir).ok()

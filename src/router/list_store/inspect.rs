@@ -82,7 +82,6 @@ pub struct SavedListView {
 impl Inspection {
     /// The first usable list: `list.current`, or else `list.previous`. A router would start with it, except with a
     /// previous list that the floor shows to be less well signed than a later one.
-    #[must_use]
     pub fn in_use(&self) -> Option<&SavedListView> {
         self.lists.iter().find_map(|file| match &file.state {
             FileState::Valid(list) => Some(list),

@@ -76,7 +76,6 @@ const FILES: [&str; 5] = [CURRENT, PREVIOUS, FLOOR, RESERVE, REGISTRATION];
 const TEMPORARY: &str = ".tmp";
 
 /// Whether a directory has the file of a list, even a damaged one.
-#[must_use]
 pub fn has_list(dir: &Path) -> bool {
     dir.join(CURRENT).exists() || dir.join(PREVIOUS).exists()
 }
@@ -210,13 +209,11 @@ impl ListStore {
     }
 
     /// Whether the directory is locked, so that it can be written.
-    #[must_use]
     pub const fn is_locked(&self) -> bool {
         self.lock.is_some()
     }
 
     /// Path of the directory.
-    #[must_use]
     pub fn dir(&self) -> &Path {
         &self.dir
     }

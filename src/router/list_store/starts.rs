@@ -38,7 +38,6 @@ pub enum DataOrigin {
 }
 
 /// Compares the numbers of starts. It writes nothing, so it works on read-only disks too.
-#[must_use]
 pub fn data_age(home: &Path, data_dir: &Path, origin: DataOrigin) -> DataAge {
     let of_home = read(&home.join(HOME_STARTS));
     let of_data = read(&data_dir.join(STARTS));

@@ -154,7 +154,6 @@ pub(crate) fn primaries_tag(primaries: &PrimaryAddresses) -> String {
 
 impl crate::list_store::SavedListView {
     /// The saved list as the data plane of a router in this zone reads it.
-    #[must_use]
     pub fn for_data_plane(&self, zone: Option<&Zone>) -> ListView {
         ListView::new(&self.list, self.digest.to_string(), &self.primaries, zone)
     }

@@ -31,7 +31,6 @@ pub enum Source {
 
 impl Source {
     /// Stable name, in metrics and heartbeats.
-    #[must_use]
     pub fn as_str(self) -> &'static str {
         self.into()
     }
@@ -121,7 +120,6 @@ pub struct HeldStatus {
 
 impl HeldStatus {
     /// Summarizes a held list.
-    #[must_use]
     pub fn of(held: &HeldList) -> Self {
         let list: &ControllerList = &held.list;
         Self {
@@ -191,7 +189,6 @@ impl AgentStatus {
     }
 
     /// Status of a router before it has read its data directory.
-    #[must_use]
     pub fn blank(router: RouterId) -> Self {
         Self {
             router,

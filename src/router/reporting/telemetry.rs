@@ -38,7 +38,6 @@ pub struct Telemetry {
 
 impl Telemetry {
     /// Starts with this status, and sets the gauges accordingly.
-    #[must_use]
     pub fn new(events: Events, metrics: Metrics, blank: AgentStatus) -> Self {
         metrics.observe(&blank);
         Self {
@@ -64,7 +63,6 @@ impl Telemetry {
     }
 
     /// Subscribes to the status.
-    #[must_use]
     pub fn status(&self) -> watch::Receiver<AgentStatus> {
         self.status.subscribe()
     }

@@ -24,7 +24,6 @@ pub(super) fn message(nonce: u64, answer: &Answer) -> Kind {
 }
 
 /// A refusal with its reason, message and hint, for the operator of the controller that made the offer.
-#[must_use]
 pub fn nack(nonce: u64, refusal: &Refusal) -> Nack {
     Nack {
         nonce,

@@ -60,7 +60,6 @@ impl Delivery {
 
 impl EventReporter {
     /// `source` names this router in its reports, as in `router edge-1`.
-    #[must_use]
     pub fn new(events: Events, source: String) -> Self {
         Self {
             events,
@@ -70,7 +69,6 @@ impl EventReporter {
     }
 
     /// The events that are reported.
-    #[must_use]
     pub const fn events(&self) -> &Events {
         &self.events
     }

@@ -37,7 +37,6 @@ pub struct Registrar {
 
 impl Registrar {
     /// For a new start of the router: draws a new boot id and continues the sequence of the last start.
-    #[must_use]
     pub fn new(
         description: RegisterRequest,
         last: Option<RegistrationId>,
@@ -57,7 +56,6 @@ impl Registrar {
     }
 
     /// The current boot id and sequence number.
-    #[must_use]
     pub fn current(&self) -> RegistrationId {
         *self.current.lock()
     }
@@ -85,7 +83,6 @@ impl Registrar {
 }
 
 /// The router's description, without boot id and sequence number.
-#[must_use]
 pub fn description(config: &crate::config::RouterConfig) -> RegisterRequest {
     RegisterRequest {
         router_id: config.id.to_string(),

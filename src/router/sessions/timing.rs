@@ -53,7 +53,6 @@ pub const SILENCE_MAX: Duration = Duration::from_secs(30);
 const HEARTBEATS_MISSED_MIN: u32 = 3;
 
 /// Longest silence of a controller that sends heartbeats at this interval.
-#[must_use]
 pub(super) fn patience(heartbeat: Duration) -> Duration {
     (heartbeat * HEARTBEATS_MISSED_MAX)
         .min(SILENCE_MAX)
@@ -98,20 +97,17 @@ impl Timing {
 
 impl Timing {
     /// Upper bound for the delay between two attempts.
-    #[must_use]
     pub fn pause_max(&self) -> Duration {
         self.retry_after_max.max(self.retry.cap).max(self.superseded.cap)
     }
 
     /// The heartbeat interval that a controller asks for, within the allowed bounds.
-    #[must_use]
     pub fn heartbeat_of(&self, asked_ms: u32) -> Duration {
         let (least, most) = self.heartbeat;
         Duration::from_millis(asked_ms.into()).clamp(least, most)
     }
 
     /// The time over which a controller asks its routers to spread their reconnects, within the allowed bounds.
-    #[must_use]
     pub fn spread_of(&self, asked_ms: u32) -> Duration {
         Duration::from_millis(asked_ms.into()).min(self.retry_after_max)
     }

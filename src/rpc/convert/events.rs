@@ -22,7 +22,6 @@ const EARLIEST: Duration = Duration::from_secs(1_577_836_800);
 pub const EVENTS_PER_REPORT_MAX: usize = 16;
 
 /// Creates a report of the page's first events; `None` if the page has no events, and none were dropped.
-#[must_use]
 pub fn report(page: &Page, instance: u64, source: &str) -> Option<wire::EventReport> {
     let first = page.events.iter().take(EVENTS_PER_REPORT_MAX);
     let events: Vec<_> = first
@@ -37,7 +36,6 @@ pub fn report(page: &Page, instance: u64, source: &str) -> Option<wire::EventRep
 }
 
 /// The events in a router's report. Their source is always the router of the session.
-#[must_use]
 pub fn reported(report: wire::EventReport, source: &str, now: Duration) -> Vec<EventRecord> {
     let instance = report.instance;
     let first = report.events.into_iter().take(EVENTS_PER_REPORT_MAX);
@@ -52,7 +50,6 @@ pub fn reported(report: wire::EventReport, source: &str, now: Duration) -> Vec<E
 
 /// Creates the message with the active conditions of a process, as in a router's heartbeat. Conditions beyond
 /// `EVENTS_PER_REPORT_MAX` are left out, but a router has fewer.
-#[must_use]
 pub fn conditions(lasting: &[NumberedEvent], instance: u64, source: &str) -> wire::Conditions {
     let first = lasting.iter().take(EVENTS_PER_REPORT_MAX);
     let events = first
@@ -62,7 +59,6 @@ pub fn conditions(lasting: &[NumberedEvent], instance: u64, source: &str) -> wir
 }
 
 /// The active conditions in a router's heartbeat. Their source is always the router of the session.
-#[must_use]
 pub fn conditions_from_wire(conditions: wire::Conditions, source: &str, now: Duration) -> Vec<EventRecord> {
     let wire::Conditions { instance, events } = conditions;
     reported(
@@ -77,7 +73,6 @@ pub fn conditions_from_wire(conditions: wire::Conditions, source: &str, now: Dur
 }
 
 /// Creates the message for an operator, with the controller that the event was reported to.
-#[must_use]
 pub fn to_admin(record: EventRecord, reported_by: u64) -> admin::Event {
     admin::Event {
         instance: record.instance,
@@ -89,14 +84,12 @@ pub fn to_admin(record: EventRecord, reported_by: u64) -> admin::Event {
 
 /// Whether an event happened at `since_ms` or later, in milliseconds since 1970, and is from or about the router with
 /// the id `router`. If `router` is `None`, only the time counts.
-#[must_use]
 pub fn concerns(source: &str, event: &wire::ReportedEvent, router: Option<&str>, since_ms: u64) -> bool {
     let names = |text: &str| text.strip_prefix("router ") == router;
     event.at_ms >= since_ms && (router.is_none() || names(source) || names(&event.subject))
 }
 
 /// The event in a message for an operator; `None` if the event is missing, or has no number or no code.
-#[must_use]
 pub fn kept(event: admin::Event) -> Option<EventRecord> {
     from_wire(event.told?, event.instance, &event.source)
 }

@@ -36,7 +36,6 @@ pub fn from_wire(request: wire::RegisterRequest) -> Result<Registration, Invalid
 }
 
 /// Creates the message that forwards a registration to another controller.
-#[must_use]
 pub fn to_wire(registration: &Registration) -> wire::RegisterRequest {
     wire::RegisterRequest {
         router_id: registration.router.to_string(),
@@ -51,7 +50,6 @@ pub fn to_wire(registration: &Registration) -> wire::RegisterRequest {
 }
 
 /// Creates the response to a router.
-#[must_use]
 pub fn answer(registered: RegistrationEffect, cluster: ClusterId) -> wire::RegisterResponse {
     wire::RegisterResponse {
         effect: effect(registered).into(),
@@ -60,7 +58,6 @@ pub fn answer(registered: RegistrationEffect, cluster: ClusterId) -> wire::Regis
 }
 
 /// The effect of a registration as a message states it.
-#[must_use]
 pub const fn effect(registered: RegistrationEffect) -> Effect {
     match registered {
         RegistrationEffect::New => Effect::New,
@@ -70,7 +67,6 @@ pub const fn effect(registered: RegistrationEffect) -> Effect {
 }
 
 /// `None` if the message states no effect.
-#[must_use]
 pub const fn effect_from_wire(effect: Effect) -> Option<RegistrationEffect> {
     match effect {
         Effect::New => Some(RegistrationEffect::New),
@@ -81,7 +77,6 @@ pub const fn effect_from_wire(effect: Effect) -> Option<RegistrationEffect> {
 }
 
 /// The effect of a forwarded registration, and the id of the cluster; `None` if the response lacks either.
-#[must_use]
 pub fn answer_from_wire(answer: &wire::RegisterResponse) -> Option<(RegistrationEffect, ClusterId)> {
     Some((
         effect_from_wire(answer.effect())?,

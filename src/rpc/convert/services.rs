@@ -23,14 +23,12 @@ const PROVIDERS_MAX: usize = 16;
 const CONDITIONS_MAX: usize = 4;
 const CODE_CHARS_MAX: usize = 32;
 
-#[must_use]
 pub fn to_wire(services: &ServiceAddresses) -> Vec<Service> {
     let service = |(name, addresses)| Service { name, addresses };
     services.texts().map(service).collect()
 }
 
 /// Converts services from a message, and leaves out what is malformed.
-#[must_use]
 pub fn from_wire(services: &[Service]) -> ServiceAddresses {
     ServiceAddresses::lenient(
         services
@@ -41,7 +39,6 @@ pub fn from_wire(services: &[Service]) -> ServiceAddresses {
 
 /// The report of a router whose oldest output uses this list. It names the sets of members that the router depends on:
 /// for each service those that provide it, and the controllers themselves.
-#[must_use]
 pub fn outputs(applied: &ControllerList) -> Outputs {
     let listed = applied.services().providers();
     let mut sets = vec![sorted_ids(applied.controllers().iter().map(|listed| listed.id))];
@@ -68,7 +65,6 @@ fn sorted_ids(ids: impl Iterator<Item = ControllerId>) -> Vec<u64> {
 }
 
 /// A report within the limits.
-#[must_use]
 pub fn bounded(outputs: Outputs) -> Outputs {
     let first = |set: &Providers| Providers {
         ids: set.ids.iter().copied().take(PROVIDERS_MAX).collect(),
@@ -81,7 +77,6 @@ pub fn bounded(outputs: Outputs) -> Outputs {
 
 /// The first errors and then the first warnings among a router's conditions, up to `CONDITIONS_MAX` in total. Each
 /// keeps only its severity and the beginning of its code, message and hint.
-#[must_use]
 pub fn gravest(conditions: &Conditions) -> Vec<ReportedEvent> {
     let graded = [Severity::Error, Severity::Warning].map(Severity::as_str).into_iter();
     let ordered = graded.flat_map(|severity| {

@@ -74,7 +74,6 @@ fn needs(names: Vec<String>) -> Result<BTreeSet<String>, InvalidRequest> {
     Ok(names.into_iter().collect())
 }
 
-#[must_use]
 pub fn welcome(info: &ServingInfo, agreed: &NegotiatedTerms, leader: LeaderView, intervals: SessionIntervals) -> Kind {
     Kind::Welcome(wire::Welcome {
         protocol: agreed.protocol.get(),
@@ -89,7 +88,6 @@ pub fn welcome(info: &ServingInfo, agreed: &NegotiatedTerms, leader: LeaderView,
 
 /// Rejects a session because the router and the cluster are incompatible. `served` is the cluster's range of protocol
 /// versions.
-#[must_use]
 pub fn incompatible(why: &Incompatible, served: ProtocolRange) -> Kind {
     let refused = refused(why.code(), why.to_string(), why.hint(), Some(served));
     Kind::Refused(match why {
@@ -107,13 +105,11 @@ pub fn incompatible(why: &Incompatible, served: ProtocolRange) -> Kind {
 }
 
 /// Rejects a session because of an invalid first message.
-#[must_use]
 pub fn invalid(why: &str, hint: &str) -> Kind {
     Kind::Refused(refused(BadHello::Invalid.into(), why.to_owned(), hint, None))
 }
 
 /// Rejects a session because the first message did not arrive in time.
-#[must_use]
 pub fn hello_missing(waited: Duration) -> Kind {
     let message = format!("no hello arrived within {} s", waited.as_secs());
     Kind::Refused(refused(
@@ -125,7 +121,6 @@ pub fn hello_missing(waited: Duration) -> Kind {
 }
 
 /// Rejects a session because the controller does not serve the router now.
-#[must_use]
 pub fn not_serving(why: NotServing) -> Kind {
     let mut refused = refused(not_serving_reason(why), why.to_string(), not_serving_hint(why), None);
     refused.retry_after_ms = wire_ms(match why {
@@ -149,7 +144,6 @@ fn refused(reason: &str, message: String, hint: &str, ours: Option<ProtocolRange
     }
 }
 
-#[must_use]
 pub fn goodbye(farewell: Farewell) -> Kind {
     let (reason, hint, retry_after) = match farewell {
         Farewell::Superseded => (
@@ -197,7 +191,6 @@ pub struct SessionIntervals {
 
 impl SessionIntervals {
     /// The intervals for this number of sessions. The heartbeat interval is at least `least`.
-    #[must_use]
     pub fn of(sessions: usize, least: Duration) -> Self {
         // With few sessions `least` applies, even if it is shorter than `HEARTBEAT_MS_MIN`.
         let heartbeat = match session_pacing::heartbeat_ms(sessions) {
@@ -225,7 +218,6 @@ impl SessionIntervals {
 /// Creates a controller's heartbeat. `digest` is that of the published list in the session's encoding, and lets the
 /// router notice a lost update. `committed` is the version of the newest list that this controller has applied, even if
 /// it is not published yet. `diagnose` asks the router which controllers it knows and reaches.
-#[must_use]
 pub fn heartbeat(
     digest: Option<Digest>,
     leader: LeaderView,

@@ -32,20 +32,17 @@ pub enum MemberState {
 
 impl MemberState {
     /// The state in a member's status. One that only a newer build knows counts as unknown.
-    #[must_use]
     pub fn of(member: &admin::MemberStatus) -> Self {
         let mut known = [Self::Up, Self::Down, Self::Unreachable].into_iter();
         known.find(|state| state.as_str() == member.state).unwrap_or_default()
     }
 
     /// Whether the member does not answer the controller that was asked.
-    #[must_use]
     pub const fn is_silent(self) -> bool {
         matches!(self, Self::Down | Self::Unreachable)
     }
 
     /// Stable code. New ones are added; existing ones never change.
-    #[must_use]
     pub const fn as_str(self) -> &'static str {
         match self {
             Self::Up => "up",
@@ -77,7 +74,6 @@ pub struct MemberHealth {
 }
 
 /// A member in the status of the cluster. The caller fills in `services` and `awaits_promotion`.
-#[must_use]
 pub fn member(member: &Member, role: Role, health: MemberHealth) -> admin::MemberStatus {
     let texts = |endpoints: &[Endpoint]| endpoints.iter().map(ToString::to_string).collect();
     admin::MemberStatus {
@@ -106,7 +102,6 @@ pub fn member(member: &Member, role: Role, health: MemberHealth) -> admin::Membe
     }
 }
 
-#[must_use]
 pub fn voter_sets(membership: &Membership) -> Vec<admin::VoterSet> {
     let ids = |set: &std::collections::BTreeSet<pilothouse_domain::ids::ControllerId>| admin::VoterSet {
         ids: set.iter().map(|id| id.get()).collect(),
@@ -116,7 +111,6 @@ pub fn voter_sets(membership: &Membership) -> Vec<admin::VoterSet> {
 
 /// Describes a session for another controller. `alike`, `forwarding` and `drained` depend on that controller's request,
 /// and `lacks_record` on the replicated state, so they are left empty here.
-#[must_use]
 pub fn live_session(live: &LiveSession) -> relay::LiveSession {
     let facts = live.facts();
     relay::LiveSession {
@@ -142,7 +136,6 @@ pub fn live_session(live: &LiveSession) -> relay::LiveSession {
 
 /// Whether an output of the session's router may use the addresses of an outdated list. `current` says whether a list
 /// is new enough. The result is false for a router that reports no outputs.
-#[must_use]
 pub fn uses_older(session: &relay::LiveSession, current: impl Fn(&HeldVersion) -> bool) -> bool {
     let Some(outputs) = &session.outputs else { return false };
     let Some(held) = session.held.as_ref().and_then(held_from_wire).filter(current) else {
@@ -156,7 +149,6 @@ pub fn uses_older(session: &relay::LiveSession, current: impl Fn(&HeldVersion) -
 /// A router in the list of routers. `record` is its registration if there is one, and `sessions` has its sessions, each
 /// with the id of its controller. `current` says whether a list is the current one. The caller fills in `certificate`,
 /// `labels`, `silent_ms`, `silence_is_capped`, `watches` and `forget_after_ms`.
-#[must_use]
 pub fn router(
     id: &str,
     record: Option<&RouterRecord<'_>>,

@@ -20,7 +20,6 @@ pub fn from_wire(request: wire::RelayRedeemToken) -> Result<Redemption, InvalidR
 }
 
 /// Creates the message that forwards a redemption. `hops` is the number of times that it was forwarded.
-#[must_use]
 pub fn to_wire(redemption: &Redemption, header: Option<Header>, hops: u32) -> wire::RelayRedeemToken {
     wire::RelayRedeemToken {
         header,
@@ -33,7 +32,6 @@ pub fn to_wire(redemption: &Redemption, header: Option<Header>, hops: u32) -> wi
 }
 
 /// Creates the leader's response.
-#[must_use]
 pub fn answer(judgement: Result<RedemptionKind, TokenRefusal>) -> wire::RedeemTokenResponse {
     let refusal = judgement.err().map(|refusal| refusal.code().to_owned());
     wire::RedeemTokenResponse {
@@ -42,7 +40,6 @@ pub fn answer(judgement: Result<RedemptionKind, TokenRefusal>) -> wire::RedeemTo
 }
 
 /// The leader's decision; `None` if this build does not know the code.
-#[must_use]
 pub fn answer_from_wire(answer: &wire::RedeemTokenResponse) -> Option<Result<RedemptionKind, TokenRefusal>> {
     match answer.refusal.as_str() {
         // The response does not state whether the token was redeemed for the first time, which does not matter here.

@@ -15,7 +15,6 @@ use pilothouse_proto::{admin, relay};
 pub(crate) const STATE_DIFFERS: &str = "differs";
 pub(crate) const STATE_UNKNOWN: &str = "unknown";
 
-#[must_use]
 pub fn checkpoints(kept: &Checkpoints) -> relay::CheckpointsResponse {
     let wire = |kept: &HashAtIndex| relay::Checkpoint {
         term: kept.position.term,
@@ -29,7 +28,6 @@ pub fn checkpoints(kept: &Checkpoints) -> relay::CheckpointsResponse {
 }
 
 /// The state hashes of another controller. Malformed ones are ignored.
-#[must_use]
 pub fn checkpoints_from_wire(answer: relay::CheckpointsResponse) -> Checkpoints {
     let hashed = |wire: relay::Checkpoint| {
         let position = LogPosition {
@@ -49,7 +47,6 @@ pub fn checkpoints_from_wire(answer: relay::CheckpointsResponse) -> Checkpoints 
 
 /// The build that a member runs or, if it does not respond, the one that it last announced to the cluster. The result's
 /// `state` says whether the member's replicated state equals that of the observing controller.
-#[must_use]
 pub fn build(
     member: &Member,
     announced: Option<&Announcement>,
@@ -76,7 +73,6 @@ pub fn build(
     }
 }
 
-#[must_use]
 pub fn blocker(blocker: &Blocker) -> admin::Blocker {
     admin::Blocker {
         reason: blocker.code().to_owned(),
@@ -88,7 +84,6 @@ pub fn blocker(blocker: &Blocker) -> admin::Blocker {
 
 /// A router that the upgrade affects. `from` and `to` are its protocol versions before and after. Both are 0 if the
 /// cluster would refuse the router.
-#[must_use]
 pub fn affected(id: &str, software_version: &str, effect: RouterEffect) -> admin::AffectedRouter {
     let (from, to) = match effect {
         RouterEffect::Refused => (0, 0),

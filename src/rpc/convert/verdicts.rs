@@ -20,7 +20,6 @@ pub const REPORTED_ADDRESSES_MAX: usize = 256;
 const CONNECTIONS_MAX: u64 = 1_000_000;
 
 /// The view in a message that arrived at `now_ms`. Leaves out what is malformed.
-#[must_use]
 pub fn from_wire(verdicts: &wire::Verdicts, now_ms: i64) -> VerdictSet {
     let mut view = VerdictSet::new();
     for service in &verdicts.services {
@@ -47,7 +46,6 @@ pub fn from_wire(verdicts: &wire::Verdicts, now_ms: i64) -> VerdictSet {
 }
 
 /// The services with these names. Leaves out what is malformed.
-#[must_use]
 pub fn service_names(names: &[String]) -> BTreeSet<ServiceName> {
     names.iter().flat_map(|name| name.parse()).collect()
 }
@@ -63,7 +61,6 @@ const fn status(verdict: &wire::Verdict) -> RoutingVerdict {
 }
 
 /// The message for a view at `now_ms`.
-#[must_use]
 pub fn to_wire(view: &VerdictSet, now_ms: i64) -> wire::Verdicts {
     let services = view
         .iter()
@@ -107,13 +104,11 @@ fn service_to_wire(name: &ServiceName, service: &ServiceView, now_ms: i64) -> wi
 }
 
 /// The stable name of a verdict; empty for none.
-#[must_use]
 pub fn name(verdict: Option<Verdict>) -> String {
     verdict.map_or("", Into::into).to_owned()
 }
 
 /// The verdict with this name.
-#[must_use]
 pub fn named(name: &str) -> Option<Verdict> {
     [Verdict::Passing, Verdict::Failing]
         .into_iter()
@@ -121,7 +116,6 @@ pub fn named(name: &str) -> Option<Verdict> {
 }
 
 /// A report within the limits, whose texts are safe to show and which has each address once.
-#[must_use]
 pub fn bounded(report: Forwarding) -> Forwarding {
     let first = report.addresses.into_iter().take(REPORTED_ADDRESSES_MAX);
     let mut addresses: Vec<_> = first.filter_map(validated).collect();

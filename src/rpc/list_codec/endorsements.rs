@@ -14,7 +14,6 @@ use pilothouse_tls::endorsement::Endorsement;
 /// router.
 pub const ENDORSEMENTS_BYTES_MAX: usize = 56 * 1024;
 
-#[must_use]
 pub fn endorsement_to_wire(endorsement: &Endorsement) -> proto::Endorsement {
     proto::Endorsement {
         controller_id: endorsement.controller.get(),
@@ -29,7 +28,6 @@ pub fn endorsement_to_wire(endorsement: &Endorsement) -> proto::Endorsement {
 }
 
 /// Returns `None` if the controller id is 0, or the signature scheme is not one of TLS.
-#[must_use]
 pub fn endorsement_from_wire(endorsement: &proto::Endorsement) -> Option<Endorsement> {
     Some(Endorsement {
         controller: ControllerId::new(endorsement.controller_id)?,

@@ -38,7 +38,6 @@ use pilothouse_tls::endorsement::Endorsement;
 
 /// The canonical bytes of a list for this protocol version. For versions that this build does not know, it uses the
 /// newest known encoding.
-#[must_use]
 pub fn encode(list: &ControllerList, protocol: ProtocolVersion) -> Bytes {
     if protocol.has_versioned_lists() {
         structured::encode(list)
@@ -48,7 +47,6 @@ pub fn encode(list: &ControllerList, protocol: ProtocolVersion) -> Bytes {
 }
 
 /// The digest of a list's canonical bytes, in the scheme that this build uses.
-#[must_use]
 pub fn digest(bytes: &[u8]) -> Digest {
     Digest {
         scheme: DigestScheme::SHA256,
@@ -58,7 +56,6 @@ pub fn digest(bytes: &[u8]) -> Digest {
 
 /// Decodes the bytes of an offer. Malformed bytes become [`Content::Undecodable`]. `stated` is the digest that the
 /// sender claims for them, if any.
-#[must_use]
 pub fn decode(protocol: u32, bytes: &[u8], stated: Option<Digest>) -> Content {
     let decoded = match ProtocolVersion::new(protocol) {
         // `decide` rejects it because of its size, so decoding it would only waste memory.
@@ -77,13 +74,11 @@ pub fn decode(protocol: u32, bytes: &[u8], stated: Option<Digest>) -> Content {
 }
 
 /// Completes a list with the services in the bytes that it was decoded from. [`decode`] leaves them out.
-#[must_use]
 pub fn with_services(list: ControllerList, bytes: &[u8]) -> ControllerList {
     list.with_services(&structured::decode_services(bytes).unwrap_or_default())
 }
 
 /// Converts a list update to an offer for [`acceptance::decide`], with the verified signers.
-#[must_use]
 pub fn offer(update: &ListUpdate, from: Offerer, signers: BTreeSet<ControllerId>) -> Offer {
     let content = match update.digest.as_ref().map(digest_from_wire) {
         Some(Err(detail)) => Content::Undecodable { detail },
@@ -126,7 +121,6 @@ pub struct Encoded {
 
 impl Encoded {
     /// Creates the message that sends this list. The router repeats `nonce` in its acknowledgement or refusal.
-    #[must_use]
     pub fn update(&self, nonce: u64) -> ListUpdate {
         ListUpdate {
             with_primary: Vec::new(),
@@ -191,7 +185,6 @@ impl Publication {
     }
 
     /// Whether this publication has the same list and the same endorsements.
-    #[must_use]
     pub fn says(&self, list: &ControllerList, endorsements: &[Endorsement]) -> bool {
         let newest = self
             .encodings
@@ -201,7 +194,6 @@ impl Publication {
     }
 
     /// The newest encoding that a router with this protocol version supports.
-    #[must_use]
     pub fn encoding(&self, protocol: ProtocolVersion) -> &Encoded {
         let understood = self.encodings.iter().rev().find(|encoded| encoded.protocol <= protocol);
         understood.unwrap_or(&self.encodings[0])
@@ -230,7 +222,6 @@ impl fmt::Debug for Codec {
 
 impl Codec {
     /// Uses another encoder instead of [`encode`].
-    #[must_use]
     pub fn with_encoder(encoder: impl Fn(&ControllerList, ProtocolVersion) -> Bytes + Send + Sync + 'static) -> Self {
         Self {
             encoder: Arc::new(encoder),

@@ -7,7 +7,6 @@ use pilothouse_domain::ids::ClusterId;
 use pilothouse_domain::membership::PublicKey;
 use pilothouse_proto::router as proto;
 
-#[must_use]
 pub fn list_version_to_wire(version: ListVersion) -> proto::ListVersion {
     proto::ListVersion {
         epoch: version.epoch.get(),
@@ -15,7 +14,6 @@ pub fn list_version_to_wire(version: ListVersion) -> proto::ListVersion {
     }
 }
 
-#[must_use]
 pub fn digest_to_wire(digest: Digest) -> proto::Digest {
     proto::Digest {
         scheme: digest.scheme.0,
@@ -23,7 +21,6 @@ pub fn digest_to_wire(digest: Digest) -> proto::Digest {
     }
 }
 
-#[must_use]
 pub fn held_to_wire(held: HeldVersion) -> proto::HeldVersion {
     proto::HeldVersion {
         cluster_id: held.cluster.to_bytes().to_vec(),
@@ -33,7 +30,6 @@ pub fn held_to_wire(held: HeldVersion) -> proto::HeldVersion {
     }
 }
 
-#[must_use]
 pub fn public_key_to_wire(key: &PublicKey) -> proto::PublicKey {
     proto::PublicKey {
         scheme: key.scheme,
@@ -41,7 +37,6 @@ pub fn public_key_to_wire(key: &PublicKey) -> proto::PublicKey {
     }
 }
 
-#[must_use]
 pub fn public_key_from_wire(key: proto::PublicKey) -> PublicKey {
     PublicKey {
         scheme: key.scheme,
@@ -50,7 +45,6 @@ pub fn public_key_from_wire(key: proto::PublicKey) -> PublicKey {
 }
 
 /// Returns `None` if either part is 0, which means "absent".
-#[must_use]
 pub fn list_version_from_wire(version: &proto::ListVersion) -> Option<ListVersion> {
     ListVersion::from_wire(version.epoch, version.index)
 }
@@ -73,7 +67,6 @@ pub fn digest_from_wire(digest: &proto::Digest) -> Result<Option<Digest>, String
 }
 
 /// The list that a router holds; `None` if the cluster or the version is missing.
-#[must_use]
 pub fn held_from_wire(held: &proto::HeldVersion) -> Option<HeldVersion> {
     Some(HeldVersion {
         cluster: ClusterId::from_slice(&held.cluster_id)?,

@@ -34,7 +34,6 @@ pub(super) fn has_confirmed_leader(status: &StatusResponse) -> bool {
 }
 
 /// How a message names a member.
-#[must_use]
 pub fn label(member: &MemberStatus) -> String {
     let peers = Vec::from_iter(member.peer.iter().flat_map(|peer| peer.parse()));
     with_current_address(&member.name, &peers)

@@ -8,7 +8,6 @@ use pilothouse_ops::events::Kind;
 use pilothouse_proto::admin::{MemberStatus, StatusResponse};
 
 /// Describes a cluster without a leader.
-#[must_use]
 pub fn message(status: &StatusResponse) -> String {
     format!(
         "{}, so the cluster has no leader and accepts no changes; routers keep forwarding",
@@ -17,12 +16,10 @@ pub fn message(status: &StatusResponse) -> String {
 }
 
 /// Why there is no leader, as in `only 1 of 3 voters is up`.
-#[must_use]
 pub fn cause(status: &StatusResponse) -> String {
     shortage(status).unwrap_or_else(|| "an election is pending".to_owned())
 }
 
-#[must_use]
 pub fn hint(status: &StatusResponse) -> &str {
     let taken_address = conditions(status).find(|condition| condition.code == Kind::AddressTaken.as_str());
     if status.members.iter().any(has_lost_its_data) {
@@ -42,7 +39,6 @@ pub fn hint(status: &StatusResponse) -> &str {
 }
 
 /// Whether a file of the member's log was deleted or replaced while it runs, and is not back.
-#[must_use]
 pub fn has_lost_its_data(member: &MemberStatus) -> bool {
     member
         .conditions
@@ -51,7 +47,6 @@ pub fn has_lost_its_data(member: &MemberStatus) -> bool {
 }
 
 /// Whether a controller has stopped voting because its data was gone, even if the data is back.
-#[must_use]
 pub fn has_withdrawn(member: &MemberStatus) -> bool {
     let mut conditions = member.conditions.iter();
     has_lost_its_data(member) || conditions.any(|condition| condition.code == Kind::StorageReturned.as_str())

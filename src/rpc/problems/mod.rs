@@ -27,7 +27,6 @@ pub const HASHES: &str = "hashes";
 
 /// Judges a cluster with its services and its routers. `upgrade` has the members' versions and the comparison of their
 /// data; without it, those checks are left out. `fleet` is `None` if the routers could not be counted.
-#[must_use]
 pub fn list(status: &StatusResponse, upgrade: Option<&UpgradeResponse>, fleet: Option<&Fleet>) -> Vec<Problem> {
     let mut findings = Findings::default();
     services::add(status, &mut findings);

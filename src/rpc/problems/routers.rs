@@ -31,7 +31,6 @@ pub struct Fleet {
 }
 
 /// Returns the requests that ask for one example router with each of the most common conditions.
-#[must_use]
 pub fn questions(summary: &RouterSummary) -> Vec<ListRoutersRequest> {
     let groups = summary.by_condition.iter().take(CAUSES_MAX);
     groups
@@ -43,7 +42,6 @@ pub fn questions(summary: &RouterSummary) -> Vec<ListRoutersRequest> {
 }
 
 /// How far the committed list has spread, in one line.
-#[must_use]
 pub fn spread(summary: &RouterSummary) -> String {
     let held = format!(
         "{} of {} connected routers hold list {}",
@@ -56,7 +54,6 @@ pub fn spread(summary: &RouterSummary) -> String {
 }
 
 /// The checks of `check --routers`, with their own severities.
-#[must_use]
 pub fn list(fleet: &Fleet) -> Vec<Problem> {
     let mut findings = Findings::default();
     add_reports(&fleet.summary, &mut findings);
@@ -69,7 +66,6 @@ pub fn list(fleet: &Fleet) -> Vec<Problem> {
 }
 
 /// The warnings of `check --routers` that come from the conditions of controllers.
-#[must_use]
 pub fn found_by_controllers(status: &StatusResponse) -> Vec<Problem> {
     let mut findings = Findings::default();
     super::controllers::add_conditions(status, &mut findings);

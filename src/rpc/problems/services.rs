@@ -15,7 +15,6 @@ use pilothouse_proto::router::ReportedEvent;
 
 const HINT: &str = "`pilothouse cluster services` shows each server";
 
-#[must_use]
 pub fn state(service: &ServiceStatus) -> ServiceState {
     service.state.parse().unwrap_or_default()
 }

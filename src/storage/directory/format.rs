@@ -67,7 +67,6 @@ impl fmt::Display for Marker {
 }
 
 impl Marker {
-    #[must_use]
     pub fn encode(&self) -> String {
         let lines = self.to_string();
         format!("{lines}crc32c {:08x}\n", crc32c::crc32c(lines.as_bytes()))

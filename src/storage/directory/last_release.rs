@@ -13,7 +13,6 @@ use pilothouse_domain::release::{Release, SOFTWARE_VERSION};
 const FILE: &str = "RELEASE";
 
 /// Whether this release has made the last start on the directory.
-#[must_use]
 pub fn is_this_release(directory: &Path) -> bool {
     let text = fs::read_to_string(directory.join(FILE)).unwrap_or_default();
     let Some((version, start)) = text.trim_end().split_once(" start ") else {

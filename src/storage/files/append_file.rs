@@ -26,7 +26,6 @@ pub struct AppendFile {
 
 impl AppendFile {
     /// `AUDIT-NEWEST`: audit entries that `AUDIT` does not have yet.
-    #[must_use]
     pub fn audit(directory: &Path) -> Self {
         Self {
             path: directory.join("AUDIT-NEWEST"),

@@ -17,7 +17,6 @@ pub fn replace(path: &Path, content: &[u8]) -> io::Result<()> {
 }
 
 /// How many more files the file system of `path` can hold. `None` if that is unknown, or has no fixed limit, as on btrfs.
-#[must_use]
 pub fn free_inodes(path: &Path) -> Option<u64> {
     let stat = nix::sys::statvfs::statvfs(path).ok()?;
     #[allow(

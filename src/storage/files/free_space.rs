@@ -23,12 +23,10 @@ pub struct FreeSpace(Arc<Measure>);
 type Measure = dyn Fn(&Path) -> io::Result<u64> + Send + Sync;
 
 impl FreeSpace {
-    #[must_use]
     pub fn of_disk() -> Self {
         Self::from_fn(disk::free_bytes)
     }
 
-    #[must_use]
     pub fn from_fn(measure: impl Fn(&Path) -> io::Result<u64> + Send + Sync + 'static) -> Self {
         Self(Arc::new(measure))
     }
@@ -49,13 +47,11 @@ impl fmt::Debug for FreeSpace {
 pub struct SyncDelay(Arc<dyn Fn() + Send + Sync>);
 
 impl SyncDelay {
-    #[must_use]
     pub fn none() -> Self {
         Self::from_fn(|| {})
     }
 
     /// Calls `wait`, which blocks as long as it likes.
-    #[must_use]
     pub fn from_fn(wait: impl Fn() + Send + Sync + 'static) -> Self {
         Self(Arc::new(wait))
     }

@@ -26,7 +26,6 @@ pub struct SideFile {
 impl SideFile {
     /// `ENDORSED`: the published controller list with its signatures, so that a restarted controller need not collect
     /// them again. The limit covers three lists of the largest size.
-    #[must_use]
     pub fn endorsed(directory: &Path) -> Self {
         Self {
             path: directory.join("ENDORSED"),
@@ -36,7 +35,6 @@ impl SideFile {
     }
 
     /// `EVENTS`: the newest events. The limit covers as many events as are saved, with the longest texts.
-    #[must_use]
     pub fn events(directory: &Path) -> Self {
         Self {
             path: directory.join("EVENTS"),
@@ -46,7 +44,6 @@ impl SideFile {
     }
 
     /// `AUDIT`: the audit trail. It has the same limit as the events.
-    #[must_use]
     pub fn audit(directory: &Path) -> Self {
         Self {
             path: directory.join("AUDIT"),
@@ -56,7 +53,6 @@ impl SideFile {
     }
 
     /// `FORMER`: the members of the cluster that this one was recovered or restored from.
-    #[must_use]
     pub fn former(directory: &Path) -> Self {
         Self {
             path: directory.join("FORMER"),
@@ -66,7 +62,6 @@ impl SideFile {
     }
 
     /// `PRIMARIES`: the primary of each service that has one, so that a restart of all controllers changes no primary.
-    #[must_use]
     pub fn primaries(directory: &Path) -> Self {
         Self {
             path: directory.join("PRIMARIES"),

@@ -64,7 +64,6 @@ enum Write {
 }
 
 impl MemoryLog {
-    #[must_use]
     pub fn new() -> Self {
         Self::default()
     }

@@ -24,7 +24,6 @@ pub const PART_BYTES_MAX: usize = 16 * 1024;
 const META_PREFIX_BYTES: usize = 1 + 4;
 const ENTRY_PREFIX_BYTES: usize = 1 + 4 + 4;
 
-#[must_use]
 pub fn encode_meta(key: MetaKey, content: &[u8]) -> Vec<u8> {
     let mut value = Vec::with_capacity(META_PREFIX_BYTES + content.len());
     value.push(RECORD_FORMAT);
@@ -47,7 +46,6 @@ pub fn decode_meta(key: MetaKey, value: &[u8]) -> Result<Vec<u8>, LogError> {
 }
 
 /// Encodes an entry; [`parts`] splits the result for the store.
-#[must_use]
 pub fn encode_entry(index: u64, content: &[u8]) -> Bytes {
     let length = u32::try_from(content.len()).expect("entries are limited to ENTRY_BYTES_MAX");
     let mut value = Vec::with_capacity(ENTRY_PREFIX_BYTES + content.len());
@@ -81,7 +79,6 @@ pub fn decode_entry(index: u64, joined: Bytes) -> Result<Bytes, LogError> {
     Ok(joined.slice(ENTRY_PREFIX_BYTES..))
 }
 
-#[must_use]
 pub fn encode_position(position: LogPosition) -> Vec<u8> {
     store::LogId {
         term: position.term,

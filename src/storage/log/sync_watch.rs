@@ -26,7 +26,6 @@ pub struct SyncTimes {
 
 impl SyncTimes {
     /// Whether the current fsync takes so much longer than the others that the disk must be considered hung.
-    #[must_use]
     pub fn is_hung(&self) -> bool {
         let slow = self.median.unwrap_or_default().saturating_mul(HUNG_MEDIANS);
         self.in_progress.is_some_and(|elapsed| elapsed > HUNG_MIN.max(slow))

@@ -49,14 +49,12 @@ pub struct Remains<'a> {
 }
 
 /// Whether a directory has data of a controller, which may be running.
-#[must_use]
 pub fn has_data(path: &Path) -> bool {
     let names = [MARKER_FILE, LOG_DIRECTORY, SNAPSHOT_DIRECTORY];
     names.iter().any(|name| current_path(path, name).exists())
 }
 
 /// Whether a controller would start from this directory without a cluster. A damaged directory does not start at all.
-#[must_use]
 pub fn starts_blank(path: &Path) -> bool {
     let marker = current_path(path, MARKER_FILE);
     match directory::read_marker(marker.parent().unwrap_or(path)) {
@@ -67,7 +65,6 @@ pub fn starts_blank(path: &Path) -> bool {
 }
 
 /// The cluster and the id to which a directory belongs, if its marker can be read. Its controller may be running.
-#[must_use]
 pub fn assignment_of(path: &Path) -> Option<Assignment> {
     let marker = current_path(path, MARKER_FILE);
     let marker = directory::read_marker(marker.parent()?).ok().flatten()?;
@@ -75,7 +72,6 @@ pub fn assignment_of(path: &Path) -> Option<Assignment> {
 }
 
 /// The random id of a member's directory, and the number of its last start. Its controller may be running.
-#[must_use]
 pub fn last_start(path: &Path) -> Option<(Incarnation, u64)> {
     let marker = current_path(path, MARKER_FILE);
     let marker = directory::read_marker(marker.parent()?).ok().flatten()?;
@@ -99,7 +95,6 @@ impl Stopped {
     }
 
     /// Whether the directory has no data of a controller. It may have other files.
-    #[must_use]
     pub fn is_blank(&self) -> bool {
         !has_data(&self.path)
     }

@@ -154,7 +154,6 @@ impl SnapshotFile {
     }
 
     /// Reads the content alone, without header and trailer.
-    #[must_use]
     pub fn content(&self) -> impl Read + use<> {
         let end = self.length_bytes - TRAILER_BYTES as u64;
         let content = ContentReader {

@@ -158,7 +158,6 @@ impl Issuer {
     }
 
     /// The number of predecessors that this issuer's cross-certificates lead to; at most [`INTERMEDIATES_MAX`].
-    #[must_use]
     pub fn predecessors_reached(&self) -> usize {
         self.crosses.len()
     }

@@ -13,7 +13,6 @@ pub struct PrivateKey(Zeroizing<String>);
 
 impl PrivateKey {
     /// Takes the text without checking it.
-    #[must_use]
     pub fn from_pem(text: String) -> Self {
         Self(Zeroizing::new(text))
     }

@@ -51,7 +51,6 @@ pub struct ValidityPeriod {
 
 impl ValidityPeriod {
     /// A period of `lasting` from `now`, back-dated by [`CLOCK_SKEW`].
-    #[must_use]
     pub fn starting(now: SystemTime, lasting: Duration) -> Self {
         let now = OffsetDateTime::from(now);
         let lasting = time::Duration::try_from(lasting).unwrap_or(time::Duration::MAX);
@@ -63,7 +62,6 @@ impl ValidityPeriod {
 }
 
 /// The plural of a role, as in file names and in the subject of its issuer.
-#[must_use]
 pub const fn plural(kind: RoleKind) -> &'static str {
     match kind {
         RoleKind::Controller => "controllers",

@@ -101,14 +101,12 @@ impl Request {
     }
 
     /// The first URI of the request that is not `principal`.
-    #[must_use]
     pub fn other_identity_requested(&self, principal: &Principal) -> Option<&str> {
         let own = principal.to_string();
         self.uris.iter().map(String::as_str).find(|uri| *uri != own)
     }
 
     /// Whether it was made with the key of this certificate (PEM).
-    #[must_use]
     pub fn has_key_of(&self, certificate_pem: &str) -> bool {
         let certificates = pem::certificates(certificate_pem).unwrap_or_default();
         let first = certificates.first().and_then(|first| super::parsed(first));
@@ -116,7 +114,6 @@ impl Request {
     }
 
     /// SHA-256 of the public key in the form that certificates have (SubjectPublicKeyInfo).
-    #[must_use]
     pub fn public_key_sha256(&self) -> [u8; 32] {
         Sha256::digest(self.key.subject_public_key_info()).into()
     }

@@ -125,7 +125,6 @@ impl TlsConfig {
 
 impl TlsFile {
     /// Plain text on loopback.
-    #[must_use]
     pub fn plain() -> Self {
         Self {
             insecure: Some(true),
@@ -160,7 +159,6 @@ impl TlsFile {
 
 impl ControllerTlsFile {
     /// Plain text on loopback.
-    #[must_use]
     pub fn plain() -> Self {
         Self {
             insecure: Some(true),

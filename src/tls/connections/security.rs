@@ -226,7 +226,6 @@ fn any_peer() -> PeerCheck {
 }
 
 /// Accepts only the controller with this id; `None` accepts any. Plain text has no identity to check.
-#[must_use]
 pub fn expect_controller(expected: Option<ControllerId>) -> PeerCheck {
     Arc::new(move |peer| match (peer, expected) {
         (Some(peer), Some(expected)) if peer.role != Role::Controller(expected) => Err(format!(
@@ -304,7 +303,6 @@ pub(super) struct HandshakeRejection {
 
 /// Sorts the errors of [`Security::accept`] into a few kinds, so that a refused certificate can be told from a port
 /// scan. An error that is neither a refusal by our verifier nor an alert from the peer has the kind `transport`.
-#[must_use]
 pub fn failure_kind(error: &io::Error) -> &'static str {
     error
         .get_ref()

@@ -20,7 +20,6 @@ use pilothouse_ops::config::AlertsConfig;
 /// Largest file of public CAs. Mozilla's has 280 kB.
 const BUNDLE_BYTES_MAX: u64 = 4 * 1024 * 1024;
 
-#[must_use]
 pub fn alert_dialer(config: &AlertsConfig) -> Dial {
     let to = config.to.clone();
     let ca = config.ca.clone();

@@ -54,7 +54,6 @@ pub struct EnrolmentAuthority {
 
 impl EnrolmentAuthority {
     /// Uses the credentials of `security`, following their reloads.
-    #[must_use]
     pub fn of(security: &Security) -> Self {
         let Some(store) = security.store() else {
             return Self::default();

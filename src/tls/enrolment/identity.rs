@@ -127,7 +127,6 @@ impl Replacement {
     }
 
     /// The certificate request (PKCS#10).
-    #[must_use]
     pub fn request_der(&self) -> &[u8] {
         &self.made.request_der
     }

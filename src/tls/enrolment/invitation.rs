@@ -114,7 +114,6 @@ pub enum InvalidInvitation {
 
 /// The hash of the random number that a host sends with its request for the opener. Meanwhile the host sends this hash
 /// to callers of its peer port, which shows a controller that the invited address leads to that host.
-#[must_use]
 pub fn host_sha256(host: &[u8]) -> [u8; 32] {
     Sha256::digest(host).into()
 }
@@ -147,7 +146,6 @@ impl InvitationFile {
 
     /// The keys. Pass no opener for an invitation without a token, whose keys are not sealed. Returns `None` if the
     /// opener is missing or wrong.
-    #[must_use]
     pub fn keys(&self, opener: Option<&[u8]>) -> Option<Keys> {
         let mut bytes = zeroize::Zeroizing::new(self.keys.clone());
         let plain = match opener {

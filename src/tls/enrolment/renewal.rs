@@ -123,7 +123,6 @@ impl CredentialStore {
 impl Credentials {
     /// When the issuer of the certificate became valid, in Unix seconds, which tells a newer issuer from an older one.
     /// If the chain lacks the issuer, this is the start of the leaf.
-    #[must_use]
     pub fn issuer_s(&self) -> u64 {
         self.chain().take(2).last().map_or(0, since_s)
     }
@@ -131,14 +130,12 @@ impl Credentials {
 
 impl StagedCertificate {
     /// As [`Credentials::issuer_s`], for the new certificate.
-    #[must_use]
     pub fn issuer_s(&self) -> u64 {
         self.security.store().map_or(0, |store| store.current().issuer_s())
     }
 
     /// Whether a known issuer has signed the new certificate: the issuer of the present certificate, or an issuer of
     /// routers in the statement of trust anchors, which is the CA's signed list of its issuers.
-    #[must_use]
     pub fn has_known_issuer(&self) -> bool {
         let present = self.replaces.current();
         let Some(new) = self.security.store().map(CredentialStore::current) else {

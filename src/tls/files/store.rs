@@ -268,7 +268,6 @@ impl CredentialStore {
 }
 
 /// Seconds since 1970.
-#[must_use]
 pub fn unix_now() -> i64 {
     i64::try_from(since_1970().as_secs()).unwrap_or(i64::MAX)
 }

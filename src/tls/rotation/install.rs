@@ -53,20 +53,17 @@ fn refused(why: impl ToString) -> InstallError {
 
 impl Credentials {
     /// The statement in the file of the controllers' anchors.
-    #[must_use]
     pub fn statement(&self) -> Option<&Statement> {
         self.statement.as_deref()
     }
 
     /// The number of that statement; 0 if there is none.
-    #[must_use]
     pub fn anchors_number(&self) -> u64 {
         self.statement().map_or(0, Statement::number)
     }
 
     /// The issuers of controllers (DER) that installing `statement` would leave. `None` if the statement is not newer
     /// than the present one, has no trusted signature, or would go back to older issuers.
-    #[must_use]
     pub fn anchors_after(&self, statement: &Statement) -> Option<Vec<Vec<u8>>> {
         let trusted: Vec<_> = self.controller_anchors().map(|anchor| anchor.to_vec().into()).collect();
         let is_valid = statement.number() > self.anchors_number()
@@ -83,13 +80,11 @@ impl Credentials {
     }
 
     /// This process's certificate chain as PEM.
-    #[must_use]
     pub fn chain_pem(&self) -> String {
         self.chain().map(certificate_text).collect()
     }
 
     /// A certificate request (DER) that proves that this controller has the key of its issuer of routers.
-    #[must_use]
     pub fn router_issuer_request(&self) -> Option<Vec<u8>> {
         let (certificate, key) = self.router_issuer()?;
         let issuer = Issuer::open(certificate, &PrivateKey::from_pem(key.to_owned())).ok()?;

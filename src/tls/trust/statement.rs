@@ -76,7 +76,6 @@ impl Statement {
     }
 
     /// The inverse of [`Self::to_bytes`]; `None` if the bytes are empty or malformed, or the number is 0.
-    #[must_use]
     pub fn from_bytes(bytes: &[u8]) -> Option<Self> {
         let signed = Signed::decode(bytes).ok()?;
         let anchors = Anchors::decode(signed.anchors.as_slice()).ok()?;
@@ -84,13 +83,11 @@ impl Statement {
     }
 
     /// The form on the wire.
-    #[must_use]
     pub fn to_bytes(&self) -> Vec<u8> {
         self.signed.encode_to_vec()
     }
 
     /// The statement in the content of a PEM file, if there is one.
-    #[must_use]
     pub fn in_file(content: &str) -> Option<Self> {
         let text = pem::tidy(content);
         let (_, rest) = text.split_once(&format!("-----BEGIN {LABEL}-----"))?;
@@ -99,19 +96,16 @@ impl Statement {
     }
 
     /// Its section of a PEM file.
-    #[must_use]
     pub fn to_pem(&self) -> String {
         // Java takes every section at the start of a line for a certificate.
         let section = section(LABEL, &self.to_bytes());
         section.lines().map(|line| format!(" {line}\n")).collect()
     }
 
-    #[must_use]
     pub const fn anchors(&self) -> &Anchors {
         &self.anchors
     }
 
-    #[must_use]
     pub const fn number(&self) -> u64 {
         self.anchors.number
     }
@@ -172,7 +166,6 @@ pub(crate) fn is_pilothouse_issuer(anchor: &CertificateDer<'_>) -> bool {
 }
 
 /// Names by which hosts compare their anchors for a role: `ROLES:SHA-256` for each certificate of a PEM text.
-#[must_use]
 pub fn anchor_names(kind: RoleKind, pem: &str) -> Vec<String> {
     let name = |anchor: &CertificateDer<'_>| format!("{}:{:x}", plural(kind), Sha256::digest(anchor));
     pem::certificates(pem).unwrap_or_default().iter().map(name).collect()
@@ -180,7 +173,6 @@ pub fn anchor_names(kind: RoleKind, pem: &str) -> Vec<String> {
 
 /// When the newest certificate of a PEM text became valid, in Unix seconds; 0 if there is none. Each issuer of an
 /// authority begins later than its predecessor, so this identifies it.
-#[must_use]
 pub fn newest_s(pem: &str) -> u64 {
     let certificates = pem::certificates(pem).unwrap_or_default();
     certificates.iter().map(|anchor| since_s(anchor)).max().unwrap_or(0)

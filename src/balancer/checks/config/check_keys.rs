@@ -56,7 +56,6 @@ impl CheckFile {
 
     /// Converts a stored check to its written form, without the keys that have their defaults. If the check has
     /// certificates, `ca_name` becomes the value of `ca`.
-    #[must_use]
     pub fn from_stored(stored: StoredCheck, ca_name: PathBuf) -> Self {
         let StoredCheck {
             url,

@@ -118,7 +118,6 @@ impl Check {
     }
 
     /// Why a valid check probably does not do what its author meant.
-    #[must_use]
     pub fn flaw(&self) -> Option<&'static str> {
         match &self.method {
             Method::Http { url, .. } => {

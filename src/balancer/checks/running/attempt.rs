@@ -35,7 +35,6 @@ pub struct Attempts {
 }
 
 impl Attempts {
-    #[must_use]
     pub fn new(service: ServiceName, check: Check) -> Self {
         Self {
             service,

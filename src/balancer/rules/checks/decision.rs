@@ -54,13 +54,11 @@ pub struct ServerResult {
 }
 
 impl Decision {
-    #[must_use]
     pub const fn primary(&self) -> Option<&Primary> {
         self.succession.primary.as_ref()
     }
 
     /// Whether all verdicts on the service rest on a majority of the voters.
-    #[must_use]
     pub fn is_confirmed(&self) -> bool {
         self.has_majority && !self.addresses.values().any(|result| result.unconfirmed.is_some())
     }

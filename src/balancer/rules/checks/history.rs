@@ -81,7 +81,6 @@ impl AttemptHistory {
     }
 
     /// Returns `None` until two attempts in a row have agreed.
-    #[must_use]
     pub fn result(&self) -> Option<CheckResult> {
         if self.confirmed? {
             return Some(CheckResult::new(CheckOutcome::Passed, ""));

@@ -25,7 +25,6 @@ pub type FirstTerms = BTreeMap<ServiceName, u64>;
 const TERMS_SKIPPED_AT_AN_END: u64 = 1_000;
 
 /// The first term after a primary has been ended in this one.
-#[must_use]
 pub const fn first_term_after(term: u64) -> u64 {
     term.saturating_add(TERMS_SKIPPED_AT_AN_END)
 }

@@ -20,7 +20,6 @@ pub enum PrimaryPreference {
 }
 
 impl PrimaryPreference {
-    #[must_use]
     pub const fn of(is_backup: bool, is_drained: bool) -> Self {
         if is_drained {
             Self::Drained

@@ -89,7 +89,6 @@ pub struct DrainWait {
 }
 
 impl DrainWait {
-    #[must_use]
     pub const fn new(purpose: Purpose, accepts_risk: bool, timeout: Option<Duration>) -> Self {
         Self {
             purpose,
@@ -101,14 +100,12 @@ impl DrainWait {
     }
 
     /// Whether to ask the guard again before the next step. An outage must not wait for the last connection.
-    #[must_use]
     pub const fn needs_guard(&self, seen: &Observation) -> bool {
         seen.has_new_outage && !seen.is_undrained && !self.accepts_risk
     }
 
     /// Whether the time limit is over: that for the routers, or that for the connections once the routers have
     /// followed. The command also asks this after a failed look.
-    #[must_use]
     pub fn is_overdue(&self, now: Duration) -> bool {
         let default = if self.followed_at.is_some() {
             OPERATOR_TIMEOUT

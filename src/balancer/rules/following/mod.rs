@@ -56,13 +56,11 @@ impl Source<'_> {
     }
 
     /// Whether the controller should know that a service has a primary, but does not.
-    #[must_use]
     pub fn has_forgotten(&self, name: &ServiceName) -> bool {
         self.has_held_list && self.has_leader && !self.has_primary(name)
     }
 
     /// The primary that the controller names, if it should know all that the router knows.
-    #[must_use]
     pub fn current_primary(&self, name: &ServiceName) -> Option<&Address> {
         let named = self.view.get(name)?.named.as_ref()?;
         self.is_current().then_some(&named.address)
@@ -70,7 +68,6 @@ impl Source<'_> {
 }
 
 /// Returns the router's next primaries. `listed` and `epoch` describe its list. A service that it lacks is forgotten.
-#[must_use]
 pub fn follow(
     before: &Primaries,
     listed: &BTreeMap<ServiceName, ListedService>,
@@ -159,7 +156,6 @@ fn first_passing(view: &ServiceView, known: Option<&Primary>, servers: &[Address
 
 /// Merges the verdicts that agree with the router's `primaries`. An outdated controller would otherwise make a working
 /// primary seem to fail. Returns `None` without a source.
-#[must_use]
 pub fn agreeing_view(
     primaries: &Primaries,
     listed: &BTreeMap<ServiceName, ListedService>,

@@ -166,14 +166,12 @@ impl Situation {
     }
 
     /// Whether any server works, even a drained one.
-    #[must_use]
     pub fn works_anywhere(&self) -> bool {
         self.servers.iter().any(Server::has_worked)
     }
 
     /// Whether the server fails its trial as it should, because it is a replica or the primary of another service. In a
     /// service with backups every server should pass, so none counts as a replica.
-    #[must_use]
     pub fn is_standby(&self, server: &Server) -> bool {
         let has_backup = self.servers.iter().any(|server| server.facts.is_backup);
         let is_replica = self.has_primary && !has_backup && self.passing().next().is_some();
@@ -181,7 +179,6 @@ impl Situation {
     }
 
     /// A risk in words, with what the other servers lack.
-    #[must_use]
     pub fn explain(&self, risk: &Risk) -> String {
         let lacking = self
             .in_service()
@@ -201,7 +198,6 @@ impl Situation {
     }
 
     /// Returns why a server is not ready for clients, or `None` if it works or is a standby.
-    #[must_use]
     pub fn shortfall(&self, server: &Server) -> Option<Shortfall> {
         if !server.connects {
             Some(Shortfall::Connection)
@@ -214,7 +210,6 @@ impl Situation {
         }
     }
 
-    #[must_use]
     pub fn server(&self, address: &Address) -> Option<&Server> {
         self.servers.iter().find(|server| server.address == *address)
     }
@@ -299,7 +294,6 @@ impl Situation {
 
 /// Returns the gravest risk of a change, or `None` if the change is safe. `has_new_check` says that the servers of
 /// `after` were tried with another check.
-#[must_use]
 pub fn risk(before: &Situation, after: &Situation, has_new_check: bool) -> Option<Risk> {
     if before.has_primary && !after.has_primary && before.servers.iter().any(|server| server.connects) {
         return Some(Risk::PrimaryEnds);

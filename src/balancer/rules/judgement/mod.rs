@@ -142,7 +142,6 @@ pub struct ServiceHealth {
 }
 
 impl ServerState {
-    #[must_use]
     pub const fn is_faulty(self) -> bool {
         matches!(self, Self::Failing | Self::Unreachable | Self::Mute)
     }
@@ -172,14 +171,12 @@ impl ServiceHealth {
 }
 
 impl ServerFacts {
-    #[must_use]
     pub fn passes(&self) -> bool {
         self.checked == Some(MajorityResult::Passes)
     }
 
     /// Whether no router can be assumed to reach the server. An idle router's success may be old, and a busy router's
     /// failure may be its own fault. What the controllers find at the port decides between them.
-    #[must_use]
     pub const fn is_down_for_all(&self) -> bool {
         // These are the routers that may still reach the server.
         let vouching = match self.port {
@@ -196,13 +193,11 @@ impl ServerFacts {
     }
 
     /// Whether the server is known to take the clients of most routers.
-    #[must_use]
     pub fn takes_clients(&self) -> bool {
         !self.is_lost() && !self.is_mute() && (self.passes() || self.up > 0)
     }
 
     /// Whether the server could take over from a backup that is the primary.
-    #[must_use]
     pub fn can_relieve_backup(&self) -> bool {
         self.passes() && !self.is_backup && self.drain.is_none()
     }
@@ -249,7 +244,6 @@ pub(crate) const fn may_become_primary(is_drained: bool, has_backup: bool) -> bo
 
 /// Judges a service by the facts of `all` its servers. `has_primary` says that the service sends all clients to one
 /// server.
-#[must_use]
 pub fn judge(all: &[ServerFacts], has_primary: bool) -> ServiceHealth {
     let has_backup = all.iter().any(|server| server.is_backup);
     let primary = if has_primary { primary_of(all, has_backup) } else { None };

@@ -65,7 +65,6 @@ pub enum Readiness {
 }
 
 /// Decides whether a server is ready. `services` are the services that list it.
-#[must_use]
 pub fn readiness(services: &[ServiceReport], policy: ReadinessPolicy) -> Readiness {
     // A healthy replica fails either the check for synchronous replicas or that for asynchronous ones.
     let has_started = services.iter().any(ServiceReport::proves_start);

@@ -62,7 +62,6 @@ impl ServerFailure {
 
     /// Returns why the address's connections end now, provided that a passing address connects. `silence` is the time
     /// since the address sent any bytes to this router.
-    #[must_use]
     pub fn reset_reason(
         &self,
         status: RoutingVerdict,

@@ -94,7 +94,6 @@ impl Mode {
     ///
     /// The attempts of one round overlap. A worse kind of address gets a round of its own, because a better address may
     /// only be far away. But no address waits for a predecessor that is down, because that attempt may hang.
-    #[must_use]
     pub fn order(&self, candidates: &[Candidate<'_>], zone: Option<&Zone>, turn: usize) -> Vec<(usize, usize)> {
         if *self != Self::Balanced {
             return Vec::from_iter(self.primary_index(candidates).map(|index| (index, 0)));
@@ -115,7 +114,6 @@ impl Mode {
     }
 
     /// Whether the primary has failed or is unknown, and no other server has taken over yet.
-    #[must_use]
     pub fn awaits_successor(&self, candidates: &[Candidate<'_>]) -> bool {
         *self != Self::Balanced
             && self

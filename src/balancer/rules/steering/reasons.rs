@@ -9,7 +9,6 @@ use pilothouse_domain::ids::Zone;
 
 impl Mode {
     /// Says why [`Self::order`] has put the candidate at index `first` before the others.
-    #[must_use]
     pub fn explain(&self, candidates: &[Candidate<'_>], zone: Option<&Zone>, first: usize) -> String {
         if self.primary_index(candidates) == Some(first) {
             let reason = if candidates[first].fails() {

@@ -24,7 +24,6 @@ use pilothouse_rpc::problems::label;
 use pilothouse_rpc::problems::majority;
 
 /// The cluster, as `cluster status -o json` prints it.
-#[must_use]
 pub(crate) fn status_json(answer: &StatusResponse) -> impl Serialize {
     object! {
         leader: known(&answer.leader),
@@ -48,7 +47,6 @@ pub(crate) fn status_json(answer: &StatusResponse) -> impl Serialize {
 }
 
 /// The members, as `cluster members -o json` prints them.
-#[must_use]
 pub(crate) fn members_json(answer: &StatusResponse) -> impl Serialize {
     object! { next_id: known(&answer.next_id), view: View::of(answer), members: member_list(answer) }
 }
@@ -106,7 +104,6 @@ fn voters(answer: &StatusResponse) -> BTreeSet<u64> {
 }
 
 /// Why the cluster accepts no writes, as in `only 1 of 3 voters is up`.
-#[must_use]
 pub(crate) fn write_blocker(answer: &StatusResponse) -> String {
     majority::cause(answer)
 }
@@ -135,7 +132,6 @@ fn tone(member: &MemberStatus) -> Tone {
     }
 }
 
-#[must_use]
 pub(crate) fn status(answer: &StatusResponse, style: Style) -> String {
     status_without(answer, style, &["APPLIED", "LAST CONTACT", "VERSION", "LAG"])
 }
@@ -304,7 +300,6 @@ fn transfers(members: &[&MemberStatus]) -> String {
     if lines.is_empty() { lines } else { format!("\n{lines}") }
 }
 
-#[must_use]
 pub(crate) fn members(answer: &StatusResponse, style: Style) -> String {
     members_without(answer, style, &["SERVICES", "ADMIN", "ROUTER"])
 }
@@ -360,7 +355,6 @@ pub(crate) struct MembershipChange {
     pub failure_tolerance: u32,
 }
 
-#[must_use]
 pub(crate) fn changed(changed: &MembershipChange) -> String {
     let member = changed.member;
     let what = match changed.change {
@@ -385,7 +379,6 @@ pub(crate) fn changed(changed: &MembershipChange) -> String {
 }
 
 /// The steps of a change, and its effect.
-#[must_use]
 pub(crate) fn plan(plan: &admin::ChangePlan) -> String {
     let steps: String = plan.steps.iter().map(|step| format!("  {step}\n")).collect();
     let warning = known(&plan.warning)

@@ -16,7 +16,6 @@ use pilothouse_console::output::view::View;
 use pilothouse_proto::admin::{UpgradePlan, UpgradeResponse};
 
 /// State of an upgrade, as `cluster upgrade status -o json` prints it.
-#[must_use]
 pub(crate) fn as_json(answer: &UpgradeResponse) -> impl Serialize {
     object! {
         feature_level: answer.feature_level,
@@ -90,7 +89,6 @@ const fn is_finalized(answer: &UpgradeResponse) -> bool {
 }
 
 /// Whether the plan found no blocker, no router that would be refused, and no failed trial.
-#[must_use]
 pub(crate) fn is_harmless(answer: &UpgradeResponse) -> bool {
     let succeeds = |plan: &UpgradePlan| plan.refused == 0 && plan.trials.iter().all(|trial| trial.failure.is_empty());
     answer.blockers.is_empty() && answer.plan.as_ref().is_none_or(succeeds)
@@ -106,7 +104,6 @@ fn when_finalized(answer: &UpgradeResponse) -> String {
     }
 }
 
-#[must_use]
 pub(crate) fn upgrade(answer: &UpgradeResponse, style: Style) -> String {
     let target = if is_finalized(answer) {
         format!("{} (finalized)", answer.target)

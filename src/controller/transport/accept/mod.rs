@@ -113,7 +113,6 @@ pub struct Anonymous {
 
 impl Limits {
     /// The default limits for this number of connections.
-    #[must_use]
     pub const fn of(connections: usize) -> Self {
         let half = connections.div_ceil(2);
         Self {
@@ -187,7 +186,6 @@ pub struct Connections {
 impl Connections {
     /// Starts without connections. Those above the limit wait in the listener's backlog; `refused` counts the rejected
     /// ones.
-    #[must_use]
     pub fn new(limits: Limits, refused: Counter) -> Self {
         let places = Arc::new(Semaphore::new(limits.connections));
         let rejections = Arc::new(Rejections {
@@ -214,12 +212,10 @@ impl Connections {
     }
 
     /// The certificates with open connections, each once.
-    #[must_use]
     pub fn identities(&self) -> Vec<Bearer> {
         self.open.identities()
     }
 
-    #[must_use]
     pub fn count(&self) -> usize {
         self.open.count()
     }

@@ -19,7 +19,6 @@ pub(super) fn with_addresses(known: &Member, [peer, router, admin]: [&Option<Vec
 /// `id` addresses of one other member, which gets those that the first gives up.
 ///
 /// A mistyped address looks the same, so the caller must find both members at their new addresses.
-#[must_use]
 pub fn swapped(
     membership: &Membership,
     id: ControllerId,

@@ -111,13 +111,11 @@ pub enum Refusal {
 
 impl Refusal {
     /// Stable code for programs. New ones are added; existing ones never change.
-    #[must_use]
     pub fn code(&self) -> &'static str {
         self.into()
     }
 
     /// What the operator can do. The cluster did not change in any case.
-    #[must_use]
     pub const fn hint(&self) -> &'static str {
         match self {
             Self::NotAMember { .. } => "`pilothouse cluster members` shows the members",

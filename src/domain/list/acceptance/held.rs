@@ -68,14 +68,12 @@ pub struct Cosigned {
 
 impl Cosigned {
     /// The arguments are the fields, in their order.
-    #[must_use]
     pub const fn new(version: ListVersion, retired: BTreeSet<ControllerId>) -> Self {
         Self { version, retired }
     }
 
     /// Returns what the router keeps after it has adopted a list. `before` stays unless that list is cosigned. If
     /// `before` is `None`, as after the loss of its file, any list of the highest rank is taken.
-    #[must_use]
     pub fn after(before: Option<Self>, adopted: &HeldList) -> Option<Self> {
         if adopted.rank < Rank::Majority || (before.is_some() && !adopted.is_cosigned()) {
             return before;
@@ -88,7 +86,6 @@ impl Cosigned {
 
     /// Whether `list` replaces the list at `floor`, even if its version is lower. That is so if two controllers signed
     /// `list`, and only one signed the list at the floor.
-    #[must_use]
     pub fn overrules(&self, floor: &Floor, list: &HeldList) -> bool {
         // A floor above the last cosigned list comes from a list that one controller signed alone.
         floor.version > self.version && list.is_cosigned() && list.list.version() > self.version
@@ -97,7 +94,6 @@ impl Cosigned {
 
 impl Floor {
     /// The key by which floors and lists are ordered.
-    #[must_use]
     pub const fn place(&self) -> (Rank, ListVersion) {
         (self.rank, self.version)
     }
@@ -105,7 +101,6 @@ impl Floor {
 
 impl Held {
     /// The state after this list was adopted as the first one.
-    #[must_use]
     pub fn of(list: HeldList) -> Self {
         Self {
             cluster: Some(list.list.identity().cluster),
@@ -132,7 +127,6 @@ pub struct HeldList {
 
 impl HeldList {
     /// A list without signatures.
-    #[must_use]
     pub fn unsigned(list: Arc<ControllerList>, digest: Digest) -> Self {
         Self {
             list,
@@ -143,7 +137,6 @@ impl HeldList {
     }
 
     /// Whether two controllers signed this list. A sole voter's list can have the same rank by inheritance.
-    #[must_use]
     pub fn is_cosigned(&self) -> bool {
         self.rank == Rank::Majority && (self.list.sole_voter().is_none() || self.signers.len() >= SIGNERS_MIN)
     }
@@ -153,14 +146,12 @@ impl HeldList {
     ///
     /// The controller cannot be sure, because only the router knows which rank a sole voter has inherited, and when two
     /// controllers last signed its list.
-    #[must_use]
     pub fn may_replace(&self, theirs: &HeldVersion, signers: usize) -> bool {
         let continues = self.list.sole_voter().is_some() && self.list.version() > theirs.version;
         continues || (signers == 1 && self.is_cosigned())
     }
 
     /// The floor that adopting this list sets.
-    #[must_use]
     pub fn floor(&self) -> Floor {
         let identity = self.list.identity();
         Floor {
@@ -173,7 +164,6 @@ impl HeldList {
     }
 
     /// Identifies this list to others.
-    #[must_use]
     pub fn held_version(&self) -> HeldVersion {
         HeldVersion {
             cluster: self.list.identity().cluster,
@@ -199,7 +189,6 @@ pub struct HeldVersion {
 
 impl HeldVersion {
     /// Whether the holder would reject the other list as too old. Without ranks, only the versions are compared.
-    #[must_use]
     pub fn is_ahead_of(&self, other: &Self) -> bool {
         let ranks = self.rank.zip(other.rank);
         let by_rank = ranks.map_or(Ordering::Equal, |(own, theirs)| own.cmp(&theirs));

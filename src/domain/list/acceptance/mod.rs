@@ -119,7 +119,6 @@ impl fmt::Display for OfferDecision {
 }
 
 /// Decides about an offer. After the router has adopted a list, the same offer is unchanged.
-#[must_use]
 pub fn decide(held: &Held, offer: &Offer) -> OfferDecision {
     judge(held, offer).unwrap_or_else(OfferDecision::Refuse)
 }

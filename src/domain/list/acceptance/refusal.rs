@@ -115,7 +115,6 @@ pub enum Refusal {
 impl Refusal {
     /// Stable code: the `reason` in metrics, logs and negative acknowledgements. New ones are added; existing ones
     /// never change.
-    #[must_use]
     pub fn code(&self) -> &'static str {
         match self {
             Self::Defective(defect) => defect.code(),
@@ -124,7 +123,6 @@ impl Refusal {
     }
 
     /// Finds a code that another process states among those of this build.
-    #[must_use]
     pub fn known_code(stated: &str) -> Option<&'static str> {
         RefusalKind::VARIANTS
             .iter()
@@ -136,7 +134,6 @@ impl Refusal {
     /// Whether the offer was only delayed. `adopted` is the version of the list that the router adopted last, and `ago`
     /// is the time since then. After a membership change, the slower of two controllers sends the older list. That list
     /// is rejected too, but does not raise an alert.
-    #[must_use]
     pub fn is_late(&self, adopted: ListVersion, ago: Duration) -> bool {
         let Self::Stale { floor, offered } = self else {
             return false;
@@ -145,7 +142,6 @@ impl Refusal {
     }
 
     /// What the operator can do. The router keeps the held list in any case.
-    #[must_use]
     pub fn hint(&self) -> String {
         match self {
             Self::Undecodable { .. } | Self::Oversized { .. } | Self::DigestMismatch => {
@@ -194,7 +190,6 @@ impl Refusal {
 
 impl RefusalKind {
     /// Whether controllers contradict each other, which does not resolve by itself.
-    #[must_use]
     pub const fn is_contradiction(self) -> bool {
         matches!(
             self,

@@ -37,7 +37,6 @@ pub struct Backend {
 
 impl Backend {
     /// An address on a member that has no zone and is not drained.
-    #[must_use]
     pub const fn new(address: Address, controller: ControllerId, name: ControllerName) -> Self {
         Self {
             address,
@@ -50,7 +49,6 @@ impl Backend {
 
     /// A key that orders addresses for a router in `zone`. The router's own zone comes first, then other zones, and
     /// drained members come last. For a router without a zone, all zones are equal.
-    #[must_use]
     pub fn rank(&self, zone: Option<&Zone>) -> impl Ord + Copy + use<> {
         (self.drained, zone.is_some() && self.zone.as_ref() != zone)
     }
@@ -62,7 +60,6 @@ pub struct Catalog(BTreeMap<ServiceName, Vec<Backend>>);
 
 impl Catalog {
     /// The services of a list, and those that the router has kept beside it.
-    #[must_use]
     pub fn of(list: &ControllerList) -> Self {
         let services = list.services();
         let mut listed = Vec::new();
@@ -100,7 +97,6 @@ impl Catalog {
     }
 
     /// What differs from an earlier catalog, in words; empty if nothing does.
-    #[must_use]
     pub fn changes_since(&self, before: &Self) -> String {
         let now = self.drained_by_address();
         let before = before.drained_by_address();
@@ -133,7 +129,6 @@ impl Catalog {
     }
 
     /// The addresses of a service, ordered by member; `None` if there is no such service.
-    #[must_use]
     pub fn get(&self, name: &ServiceName) -> Option<&[Backend]> {
         self.0.get(name).map(Vec::as_slice)
     }
@@ -144,7 +139,6 @@ impl Catalog {
     }
 
     /// The names of the services, for a message: `api, web`, or `none`.
-    #[must_use]
     pub fn names(&self) -> String {
         let names: Vec<_> = self.0.keys().map(ServiceName::as_str).collect();
         if names.is_empty() {
@@ -155,7 +149,6 @@ impl Catalog {
     }
 
     /// Whether there is no service.
-    #[must_use]
     pub fn is_empty(&self) -> bool {
         self.0.is_empty()
     }

@@ -91,7 +91,6 @@ pub enum Defect {
 impl Defect {
     /// Stable code: the `reason` in metrics, logs and negative acknowledgements. New ones are added; existing ones
     /// never change.
-    #[must_use]
     pub fn code(&self) -> &'static str {
         self.into()
     }

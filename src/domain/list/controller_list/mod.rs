@@ -88,49 +88,41 @@ pub struct ControllerList {
 
 impl ControllerList {
     /// Cluster, epoch and recovery.
-    #[must_use]
     pub const fn identity(&self) -> ClusterIdentity {
         self.identity
     }
 
     /// Version of the list, which orders the lists of a cluster.
-    #[must_use]
     pub const fn version(&self) -> ListVersion {
         self.version
     }
 
     /// Raft term of the membership entry.
-    #[must_use]
     pub const fn term(&self) -> u64 {
         self.term
     }
 
     /// The controllers, ordered by id. There is at least one.
-    #[must_use]
     pub fn controllers(&self) -> &[ListedController] {
         &self.controllers
     }
 
     /// The controller with this id.
-    #[must_use]
     pub fn get(&self, id: ControllerId) -> Option<&ListedController> {
         self.controllers.iter().find(|controller| controller.id == id)
     }
 
     /// Raft's voter sets: one, or two during a joint change.
-    #[must_use]
     pub fn voter_sets(&self) -> &[BTreeSet<ControllerId>] {
         &self.voter_sets
     }
 
     /// All voters, including those of both sets during a joint change.
-    #[must_use]
     pub fn voters(&self) -> BTreeSet<ControllerId> {
         self.voter_sets.iter().flatten().copied().collect()
     }
 
     /// The only voter, if there is only one.
-    #[must_use]
     pub fn sole_voter(&self) -> Option<ControllerId> {
         let voters = self.voters();
         if voters.len() == 1 {
@@ -141,27 +133,23 @@ impl ControllerList {
     }
 
     /// Ids of removed controllers, which are never used again.
-    #[must_use]
     pub const fn retired(&self) -> &BTreeSet<ControllerId> {
         &self.retired
     }
 
     /// Version of the previous list, if there was one.
-    #[must_use]
     pub const fn predecessor(&self) -> Option<ListVersion> {
         self.predecessor
     }
 
     /// The services as the cluster published them. Code that routes clients uses [`Catalog::of`] instead, which adds
     /// the kept services.
-    #[must_use]
     pub const fn services(&self) -> &Services {
         &self.services
     }
 
     /// The last addresses of the services that an earlier list had, and that this list lacks although no operator has
     /// retired them. Only a router has any. They are never encoded or signed.
-    #[must_use]
     pub const fn kept_services(&self) -> &Catalog {
         &self.kept_services
     }

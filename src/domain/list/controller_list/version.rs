@@ -16,7 +16,6 @@ impl Epoch {
     pub const FIRST: Self = Self(NonZeroU32::MIN);
 
     /// Returns `None` for 0, which means "absent" on the wire.
-    #[must_use]
     pub const fn new(epoch: u32) -> Option<Self> {
         match NonZeroU32::new(epoch) {
             Some(epoch) => Some(Self(epoch)),
@@ -25,7 +24,6 @@ impl Epoch {
     }
 
     /// The epoch as a number.
-    #[must_use]
     pub const fn get(self) -> u32 {
         self.0.get()
     }
@@ -64,7 +62,6 @@ impl TryFrom<Written> for ListVersion {
 
 impl ListVersion {
     /// The version of a list derived from the membership entry at `log_index`.
-    #[must_use]
     pub const fn at(epoch: Epoch, log_index: u64) -> Self {
         Self {
             epoch,
@@ -73,7 +70,6 @@ impl ListVersion {
     }
 
     /// Decodes a version. Returns `None` if either part is 0, which means "absent" on the wire.
-    #[must_use]
     pub fn from_wire(epoch: u32, index: u64) -> Option<Self> {
         let epoch = Epoch::new(epoch)?;
         (index != 0).then_some(Self { epoch, index })
@@ -81,7 +77,6 @@ impl ListVersion {
 
     /// The version as the single number of protocol 1: `epoch << 32 | index`. An index beyond 32 bits carries into the
     /// epoch instead of wrapping, so the number never decreases within an epoch.
-    #[must_use]
     pub fn flat_index(self) -> u64 {
         (u64::from(self.epoch.get()) << 32).saturating_add(self.index)
     }
@@ -104,7 +99,6 @@ pub struct Digest {
 
 impl Digest {
     /// Whether both digests are equal, or `None` if their schemes differ.
-    #[must_use]
     pub fn same_content(&self, other: &Self) -> Option<bool> {
         (self.scheme == other.scheme).then_some(self.bytes == other.bytes)
     }

@@ -16,7 +16,6 @@ type Voters = BTreeSet<ControllerId>;
 impl Membership {
     /// Works like [`Self::failure_tolerance`], but takes into account that the pairs in `broken` cannot talk to each
     /// other.
-    #[must_use]
     pub fn failure_tolerance_without(&self, live: &Voters, broken: &[[ControllerId; 2]]) -> usize {
         let mut live = live & &self.voters();
         if broken.is_empty() || live.len() > ENUMERATED_VOTERS_MAX {
@@ -43,7 +42,6 @@ impl Membership {
     }
 
     /// A broken link among the `live` voters, if only broken links could keep them from electing a leader.
-    #[must_use]
     pub fn link_needed_by(&self, live: &Voters, broken: &[[ControllerId; 2]]) -> Option<[ControllerId; 2]> {
         let live = live & &self.voters();
         if self.surely_elects(live.clone(), broken) || !self.surely_elects(live.clone(), &[]) {

@@ -85,7 +85,6 @@ pub struct Membership {
 
 impl Membership {
     /// Builds a membership from Raft's voter sets and the members' records.
-    #[must_use]
     pub fn new(voter_sets: Vec<BTreeSet<ControllerId>>, members: impl IntoIterator<Item = Member>) -> Self {
         Self {
             voter_sets,
@@ -102,19 +101,16 @@ impl Membership {
     }
 
     /// The members' services, from feature level 7 on.
-    #[must_use]
     pub const fn services(&self) -> &Services {
         &self.services
     }
 
     /// Whether no membership entry has been applied yet. That means unknown, not empty.
-    #[must_use]
     pub fn is_blank(&self) -> bool {
         self.members.is_empty()
     }
 
     /// Whether a joint change is in progress, which needs majorities of both voter sets.
-    #[must_use]
     pub fn is_joint(&self) -> bool {
         self.voter_sets.len() > 1
     }
@@ -125,25 +121,21 @@ impl Membership {
     }
 
     /// The member with this id.
-    #[must_use]
     pub fn member(&self, id: ControllerId) -> Option<&Member> {
         self.members.get(&id)
     }
 
     /// One voter set, or two during a joint change.
-    #[must_use]
     pub fn voter_sets(&self) -> &[BTreeSet<ControllerId>] {
         &self.voter_sets
     }
 
     /// The ids in all voter sets.
-    #[must_use]
     pub fn voters(&self) -> BTreeSet<ControllerId> {
         self.voter_sets.iter().flatten().copied().collect()
     }
 
     /// A member's role. During a joint change, the voters of both sets are voters.
-    #[must_use]
     pub fn role(&self, id: ControllerId) -> Role {
         if self.voter_sets.iter().any(|set| set.contains(&id)) {
             Role::Voter
@@ -153,14 +145,12 @@ impl Membership {
     }
 
     /// Number of members that the next membership does not contain.
-    #[must_use]
     pub fn removed_by(&self, next: &Self) -> usize {
         self.members.keys().filter(|id| !next.members.contains_key(*id)).count()
     }
 
     /// Number of further voters that may fail before the cluster cannot write, given the `live` ones. With two voter
     /// sets, the smaller number counts.
-    #[must_use]
     pub fn failure_tolerance(&self, live: &BTreeSet<ControllerId>) -> usize {
         let spare_voters = self
             .voter_sets
@@ -172,7 +162,6 @@ impl Membership {
     /// Whether the removal of the controller `of` is confirmed. `says` are the controllers that report that removal.
     /// They must be a majority of the other voters in each voter set, because a single controller could be wrong or
     /// lie.
-    #[must_use]
     pub fn confirms_removal(&self, of: ControllerId, says: &BTreeSet<ControllerId>) -> bool {
         !self.voter_sets.is_empty()
             && self.voter_sets.iter().all(|set| {
@@ -211,7 +200,6 @@ pub(crate) fn shortfall(set: &BTreeSet<ControllerId>, counted: &BTreeSet<Control
 }
 
 /// The smallest number that is more than half of the voters.
-#[must_use]
 pub const fn majority(voters: usize) -> usize {
     voters / 2 + 1
 }

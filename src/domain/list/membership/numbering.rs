@@ -14,7 +14,6 @@ pub const MEMBER_ID_MAX: u64 = 1 << 32;
 ///
 /// # Panics
 /// Panics if [`MEMBER_ID_MAX`] ids were used, which no cluster reaches.
-#[must_use]
 pub fn next_id(used: &BTreeSet<ControllerId>) -> ControllerId {
     // Clusters that are older than this limit may have used higher ids.
     let highest = used

@@ -79,7 +79,6 @@ pub struct ServiceName(String);
 
 impl ServiceName {
     /// The name as text.
-    #[must_use]
     pub fn as_str(&self) -> &str {
         &self.0
     }
@@ -113,7 +112,6 @@ pub struct Address(Endpoint);
 
 impl Address {
     /// Its host and port. The scheme has no meaning.
-    #[must_use]
     pub const fn endpoint(&self) -> &Endpoint {
         &self.0
     }
@@ -161,7 +159,6 @@ impl ServiceAddresses {
 
     /// Parses received names and addresses. It never fails, because bad services must not cost a router its list.
     /// Malformed names and addresses are left out. If the services exceed a limit, all are left out.
-    #[must_use]
     pub fn lenient<'a>(services: impl IntoIterator<Item = (&'a str, &'a [String])>) -> Self {
         let mut parsed = BTreeMap::new();
         for (name, addresses) in services {
@@ -186,7 +183,6 @@ impl ServiceAddresses {
     }
 
     /// Whether the controller has no service.
-    #[must_use]
     pub fn is_empty(&self) -> bool {
         self.0.is_empty()
     }

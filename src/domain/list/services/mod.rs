@@ -40,31 +40,26 @@ pub struct Services {
 
 impl Services {
     /// Whether this value states nothing, as in all entries and lists below feature level 7.
-    #[must_use]
     pub fn is_empty(&self) -> bool {
         *self == Self::default()
     }
 
     /// The services of one member.
-    #[must_use]
     pub fn of(&self, member: ControllerId) -> ServiceAddresses {
         self.addresses.get(&member).cloned().unwrap_or_default()
     }
 
     /// The members in maintenance.
-    #[must_use]
     pub const fn drained(&self) -> &BTreeSet<ControllerId> {
         &self.drained
     }
 
     /// The services that an operator has ended.
-    #[must_use]
     pub const fn retired(&self) -> &BTreeSet<ServiceName> {
         &self.retired
     }
 
     /// The members that have an address, for each service that is not retired.
-    #[must_use]
     pub fn providers(&self) -> BTreeMap<ServiceName, BTreeSet<ControllerId>> {
         let mut providers = BTreeMap::<_, BTreeSet<_>>::new();
         for (member, services) in &self.addresses {
@@ -123,7 +118,6 @@ impl Services {
     }
 
     /// The services that `next` lacks without having retired them.
-    #[must_use]
     pub fn lost_in(&self, next: &Self) -> BTreeSet<ServiceName> {
         let left = next.providers();
         let names = self.providers().into_keys();
@@ -133,7 +127,6 @@ impl Services {
     }
 
     /// Returns a service that has an address on the member `leaving`, and on no other member that is in service.
-    #[must_use]
     pub fn depending_on(&self, leaving: ControllerId) -> Option<ServiceName> {
         for (name, members) in self.providers() {
             let has_other = members.difference(&self.drained).any(|id| *id != leaving);
@@ -146,7 +139,6 @@ impl Services {
 
     /// Takes over the services from the members' configuration files. If a service would lose its last addresses, they
     /// stay. The second result names those services.
-    #[must_use]
     pub fn configured(&self, configured: &BTreeMap<ControllerId, ServiceAddresses>) -> (Self, BTreeSet<ServiceName>) {
         let mut next = self.clone();
         for (member, addresses) in configured {

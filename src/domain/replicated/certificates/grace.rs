@@ -73,7 +73,6 @@ impl GraceRefusal {
                             many routers that are late return by themselves if you raise certificates.grace_days";
 
     /// Stable code. New ones are added; existing ones never change.
-    #[must_use]
     pub fn code(self) -> &'static str {
         self.into()
     }
@@ -108,7 +107,6 @@ impl GracePolicy {
 
     /// Returns the standing of a router's certificate, and until when the router can return, in seconds since 1970.
     /// Returns `None` if the router has not shown a certificate yet.
-    #[must_use]
     pub fn standing(&self, record: &RouterRecord<'_>, is_connected: bool) -> Option<(CertificateStanding, u64)> {
         let known = record.notes.certificate.filter(|known| known.not_after_s > 0)?;
         // Only a router that is known to renew its certificate by itself can use the grace.

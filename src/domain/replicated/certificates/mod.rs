@@ -72,7 +72,6 @@ pub struct RouterNotes {
 
 impl RouterCertificate {
     /// The arguments are the fields, in their order.
-    #[must_use]
     pub const fn new(key_sha256: [u8; 32], made_s: u64, not_after_s: u64, issuer_s: u64) -> Self {
         Self {
             key_sha256,
@@ -93,7 +92,6 @@ impl RouterCertificate {
 
 impl Lapsed {
     /// The arguments are the fields, in their order.
-    #[must_use]
     pub const fn new(router: RouterId, certificate: RouterCertificate, is_of_former_issuer: bool) -> Self {
         Self {
             router,
@@ -105,7 +103,6 @@ impl Lapsed {
 
 impl Upkeep {
     /// The number of the router's statement of trust anchors, if it follows such statements.
-    #[must_use]
     pub const fn anchors(self) -> Option<u64> {
         match self {
             Self::Follows(number) => Some(number),
@@ -114,7 +111,6 @@ impl Upkeep {
     }
 
     /// The number on the wire and on disk.
-    #[must_use]
     pub const fn to_wire(self) -> u64 {
         match self {
             Self::Unknown => 0,
@@ -124,7 +120,6 @@ impl Upkeep {
     }
 
     /// The inverse of [`Self::to_wire`].
-    #[must_use]
     pub const fn from_wire(number: u64) -> Self {
         match number {
             0 => Self::Unknown,
@@ -136,7 +131,6 @@ impl Upkeep {
 
 impl RouterNotes {
     /// The arguments are the fields, in their order.
-    #[must_use]
     pub const fn new(certificate: Option<RouterCertificate>, upkeep: Upkeep, newest_controller: u64) -> Self {
         Self {
             certificate,

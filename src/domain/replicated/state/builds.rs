@@ -50,7 +50,6 @@ pub enum IncompatibleBuild {
 
 impl IncompatibleBuild {
     /// What the operator can do.
-    #[must_use]
     pub fn hint(&self) -> String {
         match self {
             Self::Level { level, .. } => format!("install a version that reads level {level}"),
@@ -62,7 +61,6 @@ impl IncompatibleBuild {
 impl ClusterState {
     /// The router protocols that every member serves, so that a router keeps its protocol at a failover. Members that
     /// have not announced their build are assumed to run the same build as this controller.
-    #[must_use]
     pub fn protocols(&self) -> ProtocolRange {
         // Announced protocols always overlap. If they do not overlap with those of this build, other members serve the
         // routers.
@@ -72,7 +70,6 @@ impl ClusterState {
 
     /// The router protocols that the cluster serves once every member runs a build that reads this level. Members that
     /// do not run one yet are assumed to upgrade to the build of this controller.
-    #[must_use]
     pub fn protocols_at(&self, level: FeatureLevel) -> ProtocolRange {
         let upgraded = self.announcements.values().filter(|announced| announced.reads(level));
         let served = upgraded.map(|announced| announced.protocols);
@@ -96,7 +93,6 @@ impl ClusterState {
 
     /// The latest start of its process that a member has announced; `None` if it has announced none, as below
     /// [`FeatureLevel::FOUR`].
-    #[must_use]
     pub fn started(&self, controller: ControllerId) -> Option<Start> {
         self.announcements.get(&controller)?.start
     }

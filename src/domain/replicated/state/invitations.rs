@@ -15,7 +15,6 @@ use crate::replicated::token::TokenRefusal;
 impl ClusterState {
     /// The id for the next controller. It normally follows the highest id that a member has had, or that a stored
     /// invitation reserves.
-    #[must_use]
     pub fn next_id(&self) -> ControllerId {
         let invited = self.invitations.values().map(|invitation| invitation.controller);
         next_id(&invited.chain(self.used_ids.iter().copied()).collect())
@@ -29,7 +28,6 @@ impl ClusterState {
     }
 
     /// The learners that were invited as voters and have never voted, in the order of their ids.
-    #[must_use]
     pub fn invited_learners(&self) -> Vec<ControllerId> {
         let waiting = self
             .invitations
@@ -41,7 +39,6 @@ impl ClusterState {
     }
 
     /// The invitation by which this learner is still to be promoted.
-    #[must_use]
     pub fn promotion_of(&self, learner: ControllerId) -> Option<TokenId> {
         self.invitations
             .iter()
@@ -51,7 +48,6 @@ impl ClusterState {
 
     /// The invitations that have expired or done their work, but still hold the secret that opens their file. The
     /// leader revokes them, which erases that secret.
-    #[must_use]
     pub fn spent_invitations(&self, now_ms: u64) -> Vec<TokenId> {
         let mut spent = Vec::new();
         for (id, invitation) in &self.invitations {

@@ -13,7 +13,6 @@ pub struct ForgetRules(Vec<TokenRecord>);
 impl ForgetRules {
     /// The silence in milliseconds after which this router is forgotten; `None` if no token asks for that. Among
     /// several tokens, the most patient one decides.
-    #[must_use]
     pub fn forget_after_ms(&self, record: &RouterRecord<'_>) -> Option<u64> {
         let owners = self
             .0
@@ -31,14 +30,12 @@ impl ForgetRules {
 }
 
 impl ClusterState {
-    #[must_use]
     pub fn forget_rules(&self) -> ForgetRules {
         let forgetting = self.tokens.values().filter(|token| token.forget_after_ms().is_some());
         ForgetRules(forgetting.cloned().collect())
     }
 
     /// How many uses of a token are taken. For a lasting token, that is the number of its routers that exist.
-    #[must_use]
     pub fn used(&self, token: &TokenRecord) -> usize {
         if token.lasting.is_none() {
             return token.users().count();

@@ -163,7 +163,6 @@ impl ClusterState {
     }
 
     /// The index of the last applied entry; 0 before the first.
-    #[must_use]
     pub fn applied_index(&self) -> u64 {
         self.applied.map_or(0, |applied| applied.index)
     }
@@ -214,20 +213,17 @@ impl ClusterState {
 
     /// Whether the feature level lets the records of routers have notes, which older builds would drop. Notes are what
     /// controllers have observed of a router, such as its certificate.
-    #[must_use]
     pub fn takes_notes(&self) -> bool {
         self.level >= Some(FeatureLevel::SEVEN)
     }
 
     /// The highest id of a member; 0 if there is none.
-    #[must_use]
     pub fn newest_controller(&self) -> u64 {
         let members = self.membership.iter().flat_map(|applied| applied.membership.members());
         members.map(|member| member.id.get()).max().unwrap_or(0)
     }
 
     /// The services in the applied membership.
-    #[must_use]
     pub fn services(&self) -> Services {
         let services = self.membership.as_ref().map(|applied| applied.membership.services());
         services.cloned().unwrap_or_default()
@@ -268,7 +264,6 @@ impl ClusterState {
     /// Reasons to reject an identity whose certificate was issued at `made_s`, in seconds since 1970. `None` stands for
     /// any certificate of that identity. Unknown identities are not rejected, because they may be newer than this
     /// state.
-    #[must_use]
     pub fn identity_status(&self, role: &Role, made_s: Option<u64>) -> IdentityStatus {
         match role {
             Role::Controller(id) => {
@@ -302,7 +297,6 @@ impl ClusterState {
 
     /// Which of `retired`, `banned` and `replaced` may apply to at least one identity. If a flag is `false`, the caller
     /// need not check each identity for it.
-    #[must_use]
     pub fn revocations(&self) -> IdentityStatus {
         IdentityStatus {
             retired: self
@@ -319,7 +313,6 @@ impl ClusterState {
     /// trusts members. It trusts other controllers only if it is no member according to this state either.
     ///
     /// `own` is the id of this controller; `None` if it has no id yet.
-    #[must_use]
     pub fn accepts_removal_notice(&self, own: Option<ControllerId>, by: ControllerId) -> bool {
         self.has_member(by) || own.is_none_or(|own| !self.has_member(own))
     }

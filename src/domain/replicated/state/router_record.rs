@@ -62,7 +62,6 @@ impl<'a> RouterRecord<'a> {
     }
 
     /// Public keys, in the order of the registration.
-    #[must_use]
     pub fn keys(&self) -> Vec<PublicKey> {
         self.keys
             .each(|key| PublicKey {
@@ -73,7 +72,6 @@ impl<'a> RouterRecord<'a> {
     }
 
     /// The latest registration, exactly as it was accepted.
-    #[must_use]
     pub fn registration(&self) -> Registration {
         Registration {
             router: RouterId::new(self.router).expect(PACKED_HERE),

@@ -51,26 +51,22 @@ struct Span {
 
 impl RouterTable {
     /// Number of routers.
-    #[must_use]
     pub const fn len(&self) -> usize {
         self.length
     }
 
     /// Whether no router is registered.
-    #[must_use]
     pub const fn is_empty(&self) -> bool {
         self.length == 0
     }
 
     /// The record of the router with this id.
-    #[must_use]
     pub fn get(&self, router: impl AsRef<str>) -> Option<RouterRecord<'_>> {
         let (chunk_index, at) = self.search(router.as_ref());
         at.ok().map(|at| unpack(self.chunks[chunk_index].record(at)))
     }
 
     /// Whether the router with this id is registered.
-    #[must_use]
     pub fn contains(&self, router: impl AsRef<str>) -> bool {
         self.search(router.as_ref()).1.is_ok()
     }

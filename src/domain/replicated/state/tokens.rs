@@ -85,7 +85,6 @@ impl ClusterState {
     }
 
     /// The uses of all valid tokens at this time, which count towards [`TOKENS_MAX`].
-    #[must_use]
     pub fn token_uses(&self, now_ms: u64) -> usize {
         self.tokens
             .values()
@@ -97,14 +96,12 @@ impl ClusterState {
     /// Returns when a new certificate of this router begins, in milliseconds since 1970. That is now, but not before
     /// the time from which the router's certificates count again after a ban. Otherwise a controller whose clock is
     /// behind would issue a certificate that all controllers reject.
-    #[must_use]
     pub fn certificate_start_ms(&self, router: &RouterId, now_ms: u64) -> u64 {
         let since_s = self.certified_since_s.get(router).copied().unwrap_or(0);
         now_ms.max(since_s.saturating_mul(1_000))
     }
 
     /// Whether a token binds this id to a key, and [`Change::Forget`](crate::command::Change::Forget) would end that.
-    #[must_use]
     pub fn can_release_id(&self, router: &RouterId) -> bool {
         self.level >= Some(FeatureLevel::SEVEN) && self.tokens.values().any(|token| token.key_of(router).is_some())
     }

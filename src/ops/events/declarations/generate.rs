@@ -88,7 +88,6 @@ macro_rules! generate {
 
         #[allow(unused_variables, reason = "each expression gets all fields")]
         impl Event {
-            #[must_use]
             pub const fn kind(&self) -> Kind {
                 match self {
                     $(Self::$kind { .. } => Kind::$kind,)+
@@ -96,7 +95,6 @@ macro_rules! generate {
             }
 
             /// The severity, which can depend on the fields.
-            #[must_use]
             pub fn severity(&self) -> Severity {
                 match self {
                     $(Self::$kind { $($($field),+)? } => {
@@ -109,7 +107,6 @@ macro_rules! generate {
             }
 
             /// What the event is about.
-            #[must_use]
             pub fn subject(&self) -> Subject {
                 match self {
                     $(Self::$kind { $($($field),+)? } => $subject,)+
@@ -126,7 +123,6 @@ macro_rules! generate {
             }
 
             /// What the operator should do.
-            #[must_use]
             pub fn hint(&self) -> &str {
                 match self {
                     $(Self::$kind { $($($field),+)? } => $hint,)+
@@ -135,7 +131,6 @@ macro_rules! generate {
 
             /// The facts as names and values in a fixed order, at most [`FACTS_MAX`](super::FACTS_MAX). They are for
             /// programs.
-            #[must_use]
             pub fn facts(&self) -> Vec<(&'static str, String)> {
                 let mut facts = Vec::new();
                 let mut add = |name, value: &dyn fmt::Display| facts.push((name, value.to_string()));

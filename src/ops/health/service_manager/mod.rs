@@ -82,7 +82,6 @@ impl fmt::Debug for ServiceStatus {
 }
 
 /// Adds the gravest active problem to a status line. Of equally grave problems, it names the oldest.
-#[must_use]
 pub fn with_first_problem(line: String, events: &Events) -> String {
     let mut problems = events.active_conditions();
     problems.retain(|condition| condition.event.severity() > Severity::Info);
@@ -123,7 +122,6 @@ pub struct ServiceManager {
 
 impl ServiceManager {
     /// Reads `NOTIFY_SOCKET` and `WATCHDOG_USEC`.
-    #[must_use]
     pub fn from_env() -> Self {
         Self::at(
             std::env::var_os("NOTIFY_SOCKET").as_deref().map(Path::new),
@@ -178,7 +176,6 @@ impl ServiceManager {
 
     /// Starts to send notifications, until [`NotifierHandle::finish`]. The caller cancels `stop` when the daemon begins
     /// to shut down.
-    #[must_use]
     pub fn notify_in_background(self, stop: CancellationToken) -> (ReadySignal, NotifierHandle) {
         let (ready, status) = oneshot::channel();
         let end = CancellationToken::new();

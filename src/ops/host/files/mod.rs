@@ -144,7 +144,6 @@ pub fn write_lock_holder(mut file: &File) {
 }
 
 /// The process that holds the lock, as in `process 123`; `None` if the file does not name it.
-#[must_use]
 pub fn lock_holder(path: &Path) -> Option<String> {
     let mut text = String::new();
     open_regular(path)

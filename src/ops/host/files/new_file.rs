@@ -62,7 +62,6 @@ impl NewFile {
     }
 
     /// The name of the file that a temporary file with this name is to replace; `None` for all other names.
-    #[must_use]
     pub fn replaces(name: &str) -> Option<&str> {
         Some(name.strip_prefix('.')?.strip_suffix(ENDING)?.rsplit_once('.')?.0)
     }

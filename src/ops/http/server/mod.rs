@@ -66,14 +66,12 @@ impl Client {
 }
 
 /// Plain text connections to a TCP listener.
-#[must_use]
 pub fn tcp(listener: TcpListener) -> Incoming {
     Box::pin(
         TcpListenerStream::new(listener).map(|stream| stream.map(|stream| Box::new(stream) as Box<dyn ByteStream>)),
     )
 }
 
-#[must_use]
 pub fn unix(listener: UnixListener) -> Incoming {
     Box::pin(
         UnixListenerStream::new(listener).map(|stream| stream.map(|stream| Box::new(stream) as Box<dyn ByteStream>)),

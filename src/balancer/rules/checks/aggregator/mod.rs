@@ -73,7 +73,6 @@ impl Default for CheckAggregator {
 
 impl CheckAggregator {
     /// Starts at time 0 with what the controller has saved of its last report.
-    #[must_use]
     pub fn new(saved: Report) -> Self {
         let mut aggregator = Self {
             reports: BTreeMap::new(),
@@ -102,7 +101,6 @@ impl CheckAggregator {
     }
 
     /// This controller's report, with the results of its own checks.
-    #[must_use]
     pub fn report(&self, services: BTreeMap<ServiceName, ServiceResults>) -> Report {
         Report {
             services,
@@ -113,7 +111,6 @@ impl CheckAggregator {
         }
     }
 
-    #[must_use]
     pub const fn kinds(&self) -> &Kinds {
         &self.kinds
     }
@@ -124,13 +121,11 @@ impl CheckAggregator {
         matching.map(|(name, _)| name)
     }
 
-    #[must_use]
     pub const fn decisions(&self) -> &BTreeMap<ServiceName, Decision> {
         &self.decisions
     }
 
     /// The primary that this controller names for each service, even if that primary fails its check.
-    #[must_use]
     pub fn primaries(&self) -> BTreeMap<ServiceName, Primary> {
         let all = self.decisions.iter();
         all.filter_map(|(name, decision)| Some((name.clone(), decision.primary()?.clone())))
@@ -140,7 +135,6 @@ impl CheckAggregator {
     /// Returns the verdicts that routers get. While the controller still waits for its peers, the view only says which
     /// services have a primary, because a new router must not spread writes over all servers meanwhile. The result is
     /// `None` if the controller still waits, and knows no such service.
-    #[must_use]
     pub fn view(&self) -> Option<VerdictSet> {
         if self.has_decided {
             return Some(
@@ -167,7 +161,6 @@ impl CheckAggregator {
     }
 
     /// Whether learners have to vote on a service, because no voter with a recent report has its check.
-    #[must_use]
     pub fn needs_learners(&self, name: &ServiceName, scope: &Scope, now_ms: u64) -> bool {
         !self
             .recent_reports(&scope.voters, now_ms)

@@ -31,14 +31,12 @@ impl CheckAggregator {
     }
 
     /// `None` once the poll is over.
-    #[must_use]
     pub fn ballots(&self) -> Option<&Ballots> {
         self.poll.as_ref().map(|poll| &poll.ballots)
     }
 
     /// The services on which some router may know better. Routers must not hear that such a service is plain, or that
     /// its primary is confirmed.
-    #[must_use]
     pub fn disputed(&self) -> BTreeSet<ServiceName> {
         let Some(poll) = &self.poll else { return BTreeSet::new() };
         let mut names = BTreeSet::from_iter(poll.ballots.cast.values().flat_map(Ballot::keys));
@@ -47,7 +45,6 @@ impl CheckAggregator {
     }
 
     /// The plain services to which most routers give a primary. The leader has to store that in their definitions.
-    #[must_use]
     pub const fn lost_primaries(&self) -> &BTreeSet<ServiceName> {
         &self.lost_primaries
     }

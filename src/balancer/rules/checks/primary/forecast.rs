@@ -30,7 +30,6 @@ pub enum PrimaryMove {
 
 /// Returns `None` if the primary stays. `servers` are in the order of their service. If the change drops the primary,
 /// it is not among them. `leaves_backup` says that the service has failback, or that the change makes the primary a backup.
-#[must_use]
 pub fn forecast(servers: &[Contender], leaves_backup: bool) -> Option<PrimaryMove> {
     let has_backup = servers.iter().any(|server| server.is_backup);
     let passing =

@@ -61,14 +61,12 @@ pub struct StoredCheck {
 }
 
 /// Whether the URL of a check asks only for a connection.
-#[must_use]
 pub fn is_tcp(url: &str) -> bool {
     url.trim().split("://").next() == Some("tcp")
 }
 
 impl Definitions {
     /// The feature level from which every controller understands these definitions.
-    #[must_use]
     pub fn level(&self) -> FeatureLevel {
         if self.services.values().any(|service| service.failback) {
             return FeatureLevel::TEN;
@@ -81,7 +79,6 @@ impl Definitions {
         }
     }
 
-    #[must_use]
     pub fn has_address(&self, address: &Address) -> bool {
         self.services
             .values()
@@ -130,7 +127,6 @@ impl Definitions {
 
     /// The addresses that routers get. A service with a primary keeps its drained addresses, because the application
     /// may promote one of them.
-    #[must_use]
     pub fn listed(&self, definition: &Definition) -> Vec<Address> {
         let all = definition.addresses.iter().cloned();
         all.filter(|address| definition.primary || !self.drained.contains_key(address))
@@ -189,7 +185,6 @@ impl Definitions {
 
 /// Returns the member whose zone and drain apply to an address. That is the only member that advertises the address's
 /// host. An address without such a member is in every member's record.
-#[must_use]
 pub fn owner(address: &Address, membership: &Membership) -> Option<ControllerId> {
     let host = address.endpoint().host();
     let mut members_there = membership

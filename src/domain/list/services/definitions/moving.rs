@@ -29,7 +29,6 @@ impl Moves {
     }
 
     /// The addresses of a service while it moves.
-    #[must_use]
     pub fn during(&self, definition: &Definition) -> Vec<Address> {
         let mut addresses = definition.addresses.clone();
         for (_, new) in self.of(definition) {
@@ -41,7 +40,6 @@ impl Moves {
     }
 
     /// The addresses of a service once it has moved.
-    #[must_use]
     pub fn after(&self, definition: &Definition) -> Vec<Address> {
         let mut addresses = self.during(definition);
         addresses.retain(|address| !self.0.contains_key(address));
@@ -50,13 +48,11 @@ impl Moves {
 
     /// Whether only the operator may move a service. Where there is a backup, every running server passes the check, so
     /// nothing shows whether a new server has the data.
-    #[must_use]
     pub fn needs_operator(&self, definition: &Definition) -> bool {
         !definition.backups.is_empty() && self.of(definition).next().is_some()
     }
 
     /// The backups once the service has moved. A server that is regular, or succeeds a regular one, is no backup.
-    #[must_use]
     pub fn backups_after(&self, definition: &Definition) -> Vec<Address> {
         let mut backups = self.after(definition);
         for regular in definition
