@@ -11,6 +11,7 @@
 //! | `host` | files, commands, descriptors, tasks that restart after a panic, and the metrics of the process |
 //! | [`events`] | what has happened, and which conditions last |
 //! | `measuring`, `logging` | tables of metrics and latencies; filters, throttles and the queue of the log |
+//! | `opaque_arc` | a shared pointer that shortens the build |
 
 #[cfg(feature = "alerts")]
 pub mod alerts;
@@ -22,6 +23,7 @@ pub mod host;
 pub mod http;
 pub mod logging;
 pub mod measuring;
+mod opaque_arc;
 
 pub use health::check::Check;
 pub use health::findings::Findings;
@@ -33,3 +35,4 @@ pub use host::tasks::{blocking, join_all};
 pub use http::{HttpService, Incoming, serve};
 pub use logging::log_throttle::{KeyedLogThrottle, LogThrottle};
 pub use measuring::latency::Latency;
+pub use opaque_arc::OpaqueArc;

@@ -18,7 +18,6 @@ mod streams;
 mod window;
 
 use std::path::PathBuf;
-use std::sync::Arc;
 use std::time::Duration;
 
 use futures::future::BoxFuture;
@@ -38,6 +37,7 @@ use pilothouse_domain::endpoint::Endpoint;
 use pilothouse_domain::ids::{AdminId, ClusterId, ControllerId, RouterId};
 use pilothouse_domain::release::SOFTWARE_VERSION;
 use pilothouse_net::stagger::{self, Schedule};
+use pilothouse_ops::OpaqueArc;
 use pilothouse_proto::admin::admin_client::AdminClient as Wire;
 use pilothouse_proto::admin::change_request::Change;
 use pilothouse_proto::admin::{
@@ -89,7 +89,7 @@ type Connection = Option<(Target, Wire<Channel>)>;
 #[derive(Debug, Clone)]
 pub struct AdminClient {
     targets: Vec<Target>,
-    connection: Arc<Mutex<Connection>>,
+    connection: OpaqueArc<Mutex<Connection>>,
     /// How often the request has been forwarded; 0 for an operator's own client. `connect_to_best_controller` briefly
     /// sets it to `NO_HOPS_LEFT`.
     hops: u32,
@@ -130,7 +130,7 @@ impl AdminClient {
     pub fn forwarding(endpoints: &[Endpoint], security: Security) -> Self {
         Self {
             targets: endpoints.iter().cloned().map(Target::Endpoint).collect(),
-            connection: Arc::default(),
+            connection: OpaqueArc::default(),
             hops: 1,
             patience: FORWARDED_ANSWER_TIMEOUT,
             security,
@@ -347,12 +347,15 @@ impl AdminClient {
     }
 
     /// Makes a status request for its side effect: it connects this client to the controller with the best view.
-    async fn connect_to_best_controller(&mut self) {
-        // The request must not be forwarded, because a controller that is cut off may still reach the admin port of the
-        // leader.
-        self.hops = NO_HOPS_LEFT;
-        let _ = Box::pin(self.status()).await;
-        self.hops = 0;
+    /// The box spares the compiler from looking into this future again for each kind of request.
+    fn connect_to_best_controller(&mut self) -> BoxFuture<'_, ()> {
+        Box::pin(async {
+            // The request must not be forwarded, because a controller that is cut off may still reach the admin port of
+            // the leader.
+            self.hops = NO_HOPS_LEFT;
+            let _ = self.status().await;
+            self.hops = 0;
+        })
     }
 
     /// Sends a request to the connected controller. A failed connection is replaced once. If the controller was
@@ -404,7 +407,9 @@ impl AdminClient {
             *self.connection() = None;
             return self.channel().await.map(drop).map_err(|_| refused(at, &status));
         }
-        Err(self.explained(refused(at, &status)).await)
+        // Without the box, each kind of request would contain the types of a TLS handshake.
+        let explained: BoxFuture<'_, _> = Box::pin(self.explained(refused(at, &status)));
+        Err(explained.await)
     }
 
     /// Drops the connection, so that the next request opens a new one, and returns the error for the timeout.

@@ -29,6 +29,7 @@ use super::metrics::Metrics;
 use pilothouse_domain::acceptance::{HeldVersion, Refusal};
 use pilothouse_domain::controller_list::{ControllerList, ListVersion};
 use pilothouse_domain::ids::RouterId;
+use pilothouse_ops::OpaqueArc;
 use pilothouse_ops::events::{Event, Events, Kind, Subject};
 use pilothouse_rpc::list_codec::{Codec, Publication};
 use pilothouse_rpc::session::{Farewell, LiveSession};
@@ -64,7 +65,7 @@ pub struct ListPublisher {
     closing: watch::Sender<Option<Farewell>>,
     /// The number of sessions and watches, for those who wait until it is 0.
     occupied: watch::Sender<usize>,
-    occupancy: Mutex<Occupancy>,
+    occupancy: OpaqueArc<Mutex<Occupancy>>,
     history: Mutex<ListHistory>,
 }
 
@@ -78,7 +79,7 @@ impl ListPublisher {
             published: watch::Sender::new(None),
             closing: watch::Sender::new(None),
             occupied: watch::Sender::new(0),
-            occupancy: Mutex::default(),
+            occupancy: OpaqueArc::default(),
             history: Mutex::default(),
         })
     }

@@ -27,7 +27,6 @@ mod ring;
 mod severity;
 mod subject;
 
-use std::sync::Arc;
 use std::time::{Duration, SystemTime};
 
 use parking_lot::Mutex;
@@ -45,6 +44,7 @@ pub use subject::Subject;
 pub use record::{AUDIT, CLUSTER, EventRecord, NAME_CHARS_MAX, TEXT_CHARS_MAX};
 
 use crate::KeyedLogThrottle;
+use crate::OpaqueArc;
 use ring::EventRing;
 
 crate::metrics! {
@@ -59,21 +59,21 @@ crate::metrics! {
 pub struct Events {
     /// A random number by which subscribers detect a restart, after which event numbers begin again.
     instance: u64,
-    ring: Arc<Mutex<EventRing>>,
+    ring: OpaqueArc<Mutex<EventRing>>,
     /// The number of the newest event, which subscribers watch.
-    newest: Arc<watch::Sender<u64>>,
+    newest: OpaqueArc<watch::Sender<u64>>,
     metrics: EventMetrics,
-    log_throttle: Arc<KeyedLogThrottle>,
+    log_throttle: OpaqueArc<KeyedLogThrottle>,
 }
 
 impl Default for Events {
     fn default() -> Self {
         Self {
             instance: rand::random(),
-            ring: Arc::default(),
-            newest: Arc::new(watch::Sender::new(0)),
+            ring: OpaqueArc::default(),
+            newest: OpaqueArc::new(watch::Sender::new(0)),
             metrics: EventMetrics::default(),
-            log_throttle: Arc::default(),
+            log_throttle: OpaqueArc::default(),
         }
     }
 }

@@ -26,7 +26,7 @@ use futures::future::BoxFuture;
 use tokio::sync::{broadcast, watch};
 use tonic::transport::Channel;
 
-use self::inner::{RaftHandle, SharedInner};
+use self::inner::{NodeInner, RaftHandle};
 use self::status::Status;
 use super::errors::{Fatal, PeerError};
 use super::network::discovery;
@@ -51,6 +51,7 @@ use pilothouse_domain::negotiation::ProtocolRange;
 use pilothouse_domain::registry::RouterJournal;
 use pilothouse_domain::state::ClusterState;
 use pilothouse_domain::state_change::StateChange;
+use pilothouse_ops::OpaqueArc;
 use pilothouse_proto::peer::Header;
 use pilothouse_storage::SyncTimes;
 
@@ -61,7 +62,8 @@ pub(super) const STOPPED: &str = "has stopped";
 
 #[derive(Clone)]
 pub struct Node {
-    pub(super) inner: SharedInner,
+    /// It hides openraft's types from other crates' futures. For the same reason, a node boxes its futures that use openraft.
+    pub(super) inner: OpaqueArc<NodeInner>,
 }
 
 impl Node {

@@ -37,6 +37,7 @@ use pilothouse_domain::ids::{ClusterId, ControllerId};
 use pilothouse_domain::membership::Member;
 use pilothouse_domain::membership_change;
 use pilothouse_domain::retry::{self, Backoff};
+use pilothouse_ops::OpaqueArc;
 use pilothouse_proto::peer::EnlistRequest;
 use pilothouse_storage::{Assignment, Directory};
 
@@ -56,7 +57,7 @@ impl Node {
         }
         directory.check_owner(settings.id, None)?;
         let node = Self {
-            inner: NodeInner::new(settings, directory, seams)?.into(),
+            inner: OpaqueArc::new(NodeInner::new(settings, directory, seams)?),
         };
         if node.me().is_blank() {
             log_blank(&node);

@@ -1,7 +1,6 @@
 //! Sends read requests to all controllers at once and selects the best response, because a controller that is cut off,
 //! removed or not a member often responds first and knows least.
 
-use std::sync::Arc;
 use std::time::Duration;
 
 use futures::StreamExt as _;
@@ -11,6 +10,7 @@ use tokio::time::{Instant, timeout_at};
 
 use super::{AdminClient, Call, ClientError, NOT_MEMBER};
 use crate::view::{HasView, Respondent};
+use pilothouse_ops::OpaqueArc;
 
 /// Time after which the best response so far is used. It is longer than the time that a leader waits for members that
 /// do not respond.
@@ -32,7 +32,7 @@ impl AdminClient {
             let connected = self.connection().clone().filter(|(at, _)| at == target);
             Self {
                 targets: vec![target.clone()],
-                connection: Arc::new(Mutex::new(connected)),
+                connection: OpaqueArc::new(Mutex::new(connected)),
                 ..self.clone()
             }
         });

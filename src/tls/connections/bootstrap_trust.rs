@@ -22,10 +22,11 @@ use crate::authority::merge_bundles;
 use crate::files::credentials::ANCHORS_MAX;
 use crate::trust::verify::{ServerTrust, ServerVerifier, TrustAnchors};
 use pilothouse_domain::principal::TrustDomain;
+use pilothouse_ops::OpaqueArc;
 
 /// TLS settings of a client without a certificate.
 #[derive(Clone)]
-pub struct BootstrapClient(pub(crate) Arc<ClientConfig>);
+pub struct BootstrapClient(OpaqueArc<Arc<ClientConfig>>);
 
 impl fmt::Debug for BootstrapClient {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
@@ -104,6 +105,10 @@ impl BootstrapClient {
             .with_no_client_auth();
         config.resumption = Resumption::disabled();
         config.alpn_protocols = vec![b"h2".to_vec()];
-        Ok(Self(Arc::new(config)))
+        Ok(Self(OpaqueArc::new(Arc::new(config))))
+    }
+
+    pub(crate) fn config(&self) -> Arc<ClientConfig> {
+        Arc::clone(&self.0)
     }
 }

@@ -96,7 +96,7 @@ impl Security {
     ) -> Result<ControllerConnection, DialError> {
         let handshake = match self {
             Self::Plain { off_loopback } => plain_handshake(*off_loopback, expected),
-            Self::Bootstrap(bootstrap) => tls_handshake(bootstrap.0.clone(), to, expected),
+            Self::Bootstrap(bootstrap) => tls_handshake(bootstrap.config(), to, expected),
             Self::Tls(store) => tls_handshake(store.client(), to, expected),
         };
         self.connect(to, within, handshake).await
@@ -106,7 +106,7 @@ impl Security {
     pub async fn dial_pages(&self, to: &Endpoint) -> Result<ControllerConnection, DialError> {
         let mut config = match self {
             Self::Plain { .. } => return self.dial(to).await,
-            Self::Bootstrap(bootstrap) => ClientConfig::clone(&bootstrap.0),
+            Self::Bootstrap(bootstrap) => ClientConfig::clone(&bootstrap.config()),
             Self::Tls(store) => ClientConfig::clone(&store.client()),
         };
         config.alpn_protocols = vec![b"http/1.1".to_vec()];

@@ -18,6 +18,7 @@ use crate::authority::PrivateKey;
 use crate::files::credentials::{CredentialFiles, Credentials, CredentialsError, FILE_BYTES_MAX};
 use crate::trust::handshake::with_trust;
 use crate::trust::verify::ServerTrust;
+use pilothouse_ops::OpaqueArc;
 use pilothouse_ops::events::since_1970;
 use pilothouse_ops::host::files::open_regular;
 
@@ -37,7 +38,7 @@ pub struct CredentialStore {
     files: Arc<CredentialFiles>,
     /// Hash of the files, taken before they were first loaded.
     first: [u8; 32],
-    pub(crate) current: Arc<watch::Sender<Arc<Credentials>>>,
+    pub(crate) current: OpaqueArc<watch::Sender<Arc<Credentials>>>,
     /// Seconds by which the controllers are ahead of this host's clock. It is 0 until a router calls `correct_clock`.
     pub(crate) correction_s: Arc<AtomicI64>,
     /// Set by `ignoring_the_clock`: a client then accepts a controller whose certificate was valid at some moment since
@@ -67,7 +68,7 @@ impl CredentialStore {
         Ok(Self {
             files: Arc::new(files),
             first,
-            current: Arc::new(current),
+            current: OpaqueArc::new(current),
             correction_s: Arc::default(),
             valid_since_s: None,
         })
@@ -93,7 +94,7 @@ impl CredentialStore {
     /// A separate store with these credentials. It shares the paths and the clock correction with this store.
     pub(crate) fn with_credentials(&self, credentials: Credentials) -> Self {
         Self {
-            current: Arc::new(watch::Sender::new(Arc::new(credentials))),
+            current: OpaqueArc::new(watch::Sender::new(Arc::new(credentials))),
             ..self.clone()
         }
     }

@@ -152,7 +152,7 @@ async fn neither_side_alone_resumes_a_session() {
     assert_eq!(
         second_handshake(
             resuming_server,
-            BootstrapClient::accept_any_server_certificate().unwrap().0
+            BootstrapClient::accept_any_server_certificate().unwrap().config()
         )
         .await,
         HandshakeKind::Full
