@@ -42,7 +42,8 @@ def until(what, condition, within_s=60):
 
     def attempt():
         try:
-            return condition(), None
+            result = condition()
+            return result, result
         except (OSError, ValueError, LookupError, subprocess.CalledProcessError) as error:
             return None, error
 

@@ -170,7 +170,14 @@ class Edge:
         return {self.reached() for _ in range(6)}
 
     def until_only(self, *numbers, within_s=60):
-        until(f"the clients of {self.home} reach {numbers}", lambda: self.spread() == set(numbers), within_s)
+        """Waits until new clients reach exactly these servers."""
+
+        def reach_them():
+            if (reached := self.spread()) != set(numbers):
+                raise LookupError(f"they reach {reached}")
+            return True
+
+        until(f"the clients of {self.home} reach {numbers}", reach_them, within_s)
 
 
 def server_of(connection, path="/"):
