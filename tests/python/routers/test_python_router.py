@@ -6,6 +6,8 @@ from support.paths import BINARY
 from support.scripts import run_script
 
 
+# Its controllers have the default election timeouts, which a busy machine exceeds.
+@pytest.mark.alone
 @pytest.mark.gate
 def test_old_and_new_protocol_register_and_fail_over():
     run_script("check.py", BINARY)

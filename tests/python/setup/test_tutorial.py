@@ -63,6 +63,8 @@ def running_programs():
     return names
 
 
+# Its controllers have the default election timeouts, which a busy machine exceeds.
+@pytest.mark.alone
 @pytest.mark.gate
 def test_commands_print_what_the_page_shows():
     os.mkdir("bin")
