@@ -25,7 +25,10 @@ mod trust;
 use std::fs;
 use std::net::Ipv4Addr;
 use std::path::PathBuf;
+use std::process::Stdio;
 
+use nix::sys::signal::{Signal, kill};
+use nix::unistd::Pid;
 use serde_json::Value;
 use tempfile::TempDir;
 
@@ -89,8 +92,19 @@ impl Site {
 
     async fn run(&self, line: &str) -> Answer {
         let mut command = tokio::process::Command::from(self.command(line));
-        let ended = tokio::time::timeout(2 * SOON, command.kill_on_drop(true).output()).await;
-        ended.unwrap_or_else(|_| panic!("{line} does not end")).unwrap().into()
+        command
+            .stdin(Stdio::null())
+            .stdout(Stdio::piped())
+            .stderr(Stdio::piped());
+        let child = command.kill_on_drop(true).spawn().unwrap();
+        let pid = Pid::from_raw(child.id().unwrap().cast_signed());
+        let mut ending = std::pin::pin!(child.wait_with_output());
+        if let Ok(ended) = tokio::time::timeout(2 * SOON, &mut ending).await {
+            return ended.unwrap().into();
+        }
+        kill(pid, Signal::SIGKILL).unwrap();
+        let printed = ending.await.unwrap().stderr;
+        panic!("{line} does not end:\n{}", String::from_utf8_lossy(&printed));
     }
 
     fn controller(&self, n: u8) -> Process {
