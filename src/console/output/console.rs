@@ -112,17 +112,14 @@ impl Console {
         }
     }
 
-    /// Stdout, for a secret. If it leads to a file, other users lose their access to that file first.
+    /// Stdout, for a secret. If it leads to a file whose mode this user can change, other users lose their access first.
     pub fn private_stdout(&self) -> io::Result<File> {
         let out = File::from(io::stdout().as_fd().try_clone_to_owned()?);
         let target = out.metadata()?;
         if target.is_file() && target.mode() & 0o077 != 0 {
-            out.set_permissions(Permissions::from_mode(0o600)).map_err(|why| {
-                io::Error::other(format!(
-                    "other users have access to the file behind stdout, and its mode cannot be changed ({why}); run \
-                     `umask 077` before you create that file"
-                ))
-            })?;
+            // This fails for another user's file, and on a share without modes. Who may read the file is then its
+            // owner's choice, as with a pipe. The shell has already emptied it, so a refusal would only lose a backup.
+            _ = out.set_permissions(Permissions::from_mode(0o600));
         }
         Ok(out)
     }
