@@ -190,10 +190,11 @@ pub(super) fn explain_denied_access(directory: &Path, error: OpenError) -> OpenE
         return error;
     };
     let user = geteuid();
+    let group = nix::unistd::getegid();
     let file = file.display();
     let path = directory.to_path_buf();
     let reason = format!(
-        "{file} belongs to user {owner}, and this is user {user}; see `chown -R {user} {}`",
+        "{file} belongs to user {owner}, and this is user {user}; see `chown -R {user}:{group} {}`",
         shell_word(path.display())
     );
     let source = io::Error::new(io::ErrorKind::PermissionDenied, reason);

@@ -83,7 +83,9 @@ impl NewFile {
         if (old.uid(), old.gid()) == (new.uid(), new.gid()) {
             return Ok(());
         }
-        fchown(&self.file, Some(old.uid()), Some(old.gid()))
+        let changed = fchown(&self.file, Some(old.uid()), Some(old.gid()));
+        // After `chown -R USER`, the owner's files have a group that the owner is not in, and cannot give to a file.
+        if old.uid() == new.uid() { Ok(()) } else { changed }
     }
 
     pub const fn file(&self) -> &File {
