@@ -13,7 +13,7 @@ use std::time::{Duration, Instant};
 
 use serde::{Deserialize, Serialize};
 
-use super::config_layers::{Layers, LoadError, RawConfig, load};
+use super::config_layers::{Layers, LoadError, PathBase, RawConfig, load};
 use super::flags::{ADMIN_SOCKET, Reach};
 use super::host::homes;
 use super::output::console::Console;
@@ -63,6 +63,8 @@ struct OperatorFile {
 }
 
 impl RawConfig for OperatorFile {
+    const PATH_BASE: PathBase = PathBase::File;
+
     fn defaults() -> Self {
         Self::default()
     }
@@ -333,10 +335,12 @@ fn from_file(path: &Path) -> Result<Destination, Failure> {
                     .map_err(|why| Failure::new(format!("{}: endpoints: {text:?} {why}", path.display())))
             });
             let endpoints: Vec<_> = parsed.collect::<Result<_, _>>()?;
+            let mut tls = file.written.tls;
+            tls.dir = tls.dir.map(|dir| operator_home::tls_after_a_move(path, dir));
             Ok(Destination {
                 endpoints,
                 socket: None,
-                tls: resolve_tls(file.written.tls)?,
+                tls: resolve_tls(tls)?,
             })
         }
         // A key that a client configuration lacks is taken as the sign of a controller's configuration.

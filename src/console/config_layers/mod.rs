@@ -31,7 +31,7 @@ use pilothouse_ops::host::files::{open_regular, text};
 pub use environment::{parse_value, variables};
 pub use error::LoadError;
 pub use origins::{Origin, Origins};
-pub use tidy::without_enrolled_http;
+pub use tidy::{PathBase, without_enrolled_http};
 
 /// The key with which a file includes one other file. The values of the including file take precedence.
 const INCLUDE: &str = "include";
@@ -44,6 +44,8 @@ const KEY_PARTS_MAX: usize = 16;
 
 /// A raw configuration, as it is written in a file. Serializing it yields all keys.
 pub trait RawConfig: Serialize + DeserializeOwned {
+    const PATH_BASE: PathBase = PathBase::WorkingDirectory;
+
     fn defaults() -> Self;
 
     /// The defaults below this configuration file.
@@ -186,7 +188,7 @@ fn values_of<T: RawConfig>(path: &Path, document: Document<String>, origins: &mu
         origins.rename(&key, dotted("tls", &key));
     }
     short_forms::expand(&mut values);
-    tidy::paths(&mut values, path);
+    tidy::paths(&mut values, path, T::PATH_BASE);
     Ok(values)
 }
 

@@ -28,41 +28,48 @@ pub fn without_enrolled_http(text: &str) -> String {
     result
 }
 
-/// Resolves the relative paths in the values of `file`. A path stays relative to the working directory, unless it
-/// exists only beside that file.
-pub(super) fn paths(values: &mut Value, file: &Path) {
+/// Where a relative path in a file leads, if it exists both in the working directory and beside that file.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub enum PathBase {
+    /// For a daemon, which is always started in the same place.
+    WorkingDirectory,
+    /// For an operator's commands, which run anywhere.
+    File,
+}
+
+/// Resolves the relative paths in the values of `file`. A path that exists in only one of the two places leads there.
+pub(super) fn paths(values: &mut Value, file: &Path, base: PathBase) {
     for pointer in PATHS {
         if let Some(value) = values.pointer_mut(pointer) {
-            look_beside(file, value);
+            look_beside(file, base, value);
         }
     }
     if let Some(Value::Object(tls)) = values.get_mut("tls") {
         for (key, value) in tls {
             if key != "trust_domain" {
-                look_beside(file, value);
+                look_beside(file, base, value);
             }
         }
     }
     if let Some(Value::Object(checks)) = values.get_mut("checks") {
         for (key, value) in checks.values_mut().filter_map(Value::as_object_mut).flatten() {
             if ["ca", "cert", "key"].contains(&key.as_str()) {
-                look_beside(file, value);
+                look_beside(file, base, value);
             }
         }
     }
     if let Some(Value::Array(templates)) = values.pointer_mut("/output/template") {
         for source in templates.iter_mut().filter_map(|template| template.get_mut("source")) {
-            look_beside(file, source);
+            look_beside(file, base, source);
         }
     }
 }
 
-/// Replaces a path that does not exist by the same path beside `file`, if that one does.
-fn look_beside(file: &Path, value: &mut Value) {
+fn look_beside(file: &Path, base: PathBase, value: &mut Value) {
     let Some(path) = value.as_str().map(Path::new) else {
         return;
     };
-    if path.as_os_str().is_empty() || path.exists() {
+    if path.as_os_str().is_empty() || (base == PathBase::WorkingDirectory && path.exists()) {
         return;
     }
     let beside = file.with_file_name(path);
@@ -100,7 +107,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn finds_beside_the_file_only_what_the_working_directory_lacks() {
+    fn only_a_daemon_prefers_a_path_in_the_working_directory() {
         let folder = tempfile::tempdir().unwrap();
         let at = |name| folder.path().join(name);
         ["data", "keys", "lib.rs"]
@@ -109,8 +116,10 @@ mod tests {
             .for_each(|dir| std::fs::create_dir(dir).unwrap());
         let written = |data, keys| json!({ "data_dir": data, "tls": { "dir": keys, "key": "lib.rs", "ca": "none" } });
         let mut values = written("data".into(), "keys".into());
-        paths(&mut values, &at("c.toml"));
+        paths(&mut values, &at("c.toml"), PathBase::WorkingDirectory);
         assert_eq!(values, written(at("data"), at("keys")));
+        paths(&mut values, &at("c.toml"), PathBase::File);
+        assert_eq!(values["tls"]["key"], json!(at("lib.rs")));
     }
 
     #[test]

@@ -21,6 +21,8 @@ use pilothouse_rpc::client::AdminClient;
 
 /// The file beside the settings that holds the id of their cluster. It is empty until a leader has responded.
 const CLUSTER_ID: &str = "cluster-id";
+/// The folder beside the settings that holds the operator's certificate.
+const TLS: &str = "tls";
 const CLUSTER_ID_BYTES_MAX: u64 = 100;
 /// How long a command waits for the id of the cluster, while the settings are not bound yet.
 const LEARNED_WITHIN: Duration = Duration::from_secs(1);
@@ -33,8 +35,27 @@ pub fn write_settings(path: &Path, endpoints: impl Iterator<Item = String>, tls:
     write_new(path, &format!("endpoints = [\n{endpoints}]\n\ntls.dir = {tls}\n"))
 }
 
+/// Generated settings name their `tls` by an absolute path, so that programs can use it from anywhere. After their folder
+/// has moved, that path is missing, or leads to the next cluster in the default folder. This then returns the `tls`
+/// beside them.
+pub(crate) fn tls_after_a_move(settings: &Path, named: PathBuf) -> PathBuf {
+    let beside = settings.with_file_name(TLS);
+    let is_generated = settings.ends_with(homes::CLIENT) && cluster_file(settings).exists() && named.ends_with(TLS);
+    let is_left_behind = !named.exists() || named == homes::operator().join(TLS);
+    if is_generated && is_left_behind && beside.is_dir() {
+        beside
+    } else {
+        named
+    }
+}
+
 /// Adds an endpoint to the settings, so that they still work when all founding controllers have been replaced.
 pub fn add_endpoint(path: &Path, endpoint: &str) -> io::Result<()> {
+    let document = read_document(path)?;
+    // A list here would replace the included one.
+    if document.contains_key("include") && !document.contains_key("endpoints") {
+        return Err(io::Error::other("they come from the file that it includes"));
+    }
     edit_endpoints(path, |endpoints| put_first(endpoints, endpoint))
 }
 
@@ -50,14 +71,17 @@ pub fn set_endpoint(path: &Path, endpoint: &str) -> io::Result<()> {
 
 /// Rewrites the file as UTF-8, with its comments, unless the edit changes nothing.
 fn edit_endpoints(path: &Path, edit: impl FnOnce(&mut Array)) -> io::Result<()> {
-    let text = text::read(open_regular(path)?)?;
-    let mut document: DocumentMut = text.parse().map_err(io::Error::other)?;
+    let mut document = read_document(path)?;
     let before = document.to_string();
     let endpoints = document.entry("endpoints").or_insert(value(Array::new()));
     let endpoints = endpoints.as_array_mut();
     edit(endpoints.ok_or_else(|| io::Error::other("`endpoints` is not a list"))?);
     let after = document.to_string();
     if after == before { Ok(()) } else { replace(path, &after) }
+}
+
+fn read_document(path: &Path) -> io::Result<DocumentMut> {
+    text::read(open_regular(path)?)?.parse().map_err(io::Error::other)
 }
 
 fn put_first(endpoints: &mut Array, endpoint: &str) {
@@ -106,7 +130,7 @@ fn replace(path: &Path, text: &str) -> io::Result<()> {
 /// id. Settings that were written by hand may lead to any cluster.
 pub(crate) async fn bind(mut client: AdminClient, settings: &Path) -> AdminClient {
     let saved = read_cluster_id(settings);
-    let is_written_by_init = ["ca", "tls"].iter().all(|name| settings.with_file_name(name).is_dir());
+    let is_written_by_init = ["ca", TLS].iter().all(|name| settings.with_file_name(name).is_dir());
     match saved.as_deref().map(|text| text.trim().parse()) {
         Ok(Ok(id)) => return client.in_cluster(id),
         // Without a readable `cluster-id`, the settings count as written by hand, unless they have the directories of
