@@ -267,8 +267,9 @@ impl Rotation<'_> {
             listed(&others)
         ))
         .hint(
-            "give each new files from `pilothouse pki operator NAME --out DIR`, and repeat this command; if only banned \
-             or unknown ones are left, add --accept-risk lock-out-admins",
+            "give each admin new files from `pilothouse pki operator NAME --out DIR`, and each viewer from `pilothouse \
+             pki issue viewer NAME --out DIR`; then repeat this command; if only banned or unknown ones are left, add \
+             --accept-risk lock-out-admins",
         ))
     }
 

@@ -57,8 +57,8 @@ pub(super) async fn instructions(asked: &PkiRotate, kind: RoleKind) -> String {
              on its host, with its --home or --config if it has one. No router moves by itself: the thief's would too."
         }
         RoleKind::Admin => {
-            "Run `pilothouse pki operator NAME --out DIR` for each other operator. Read `pilothouse events --audit`,\n   \
-             and revoke unknown tokens."
+            "Run `pilothouse pki operator NAME --out DIR` for each other admin, and `pilothouse pki issue viewer NAME\n   \
+             --out DIR` for each viewer. Read `pilothouse events --audit`, and revoke unknown tokens."
         }
     };
     let renew = format!("   pilothouse pki renew --dir {dir}");
