@@ -281,6 +281,8 @@ roll_out() {
 roll_out 'output.forward = [{ service = "api", listen = "16443" }]' || fail "the rollout fails"
 roll_out 'output.forward = [{ service = "apii", listen = "16443" }]' && fail "the rollout accepts a mistyped service"
 inside bash -c ': </dev/tcp/127.0.0.1/16443' || fail "the forwarder of the rollout does not listen"
+roll_out 'output.forwards = []' && fail "the rollout accepts a mistyped key"
+inside grep -q forwards /etc/pilothouse/fleet.toml && fail "the rollout installs an invalid file"
 roll_out '# no forwarders' >/dev/null
 say "the guide's rollout reaches an enrolled router, and stops at a typo"
 

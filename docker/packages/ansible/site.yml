@@ -203,6 +203,24 @@
         fail_msg: "The playbook has failed on {{ failed_routers | join(', ') }}, so it leaves the remaining routers alone."
       run_once: true
 
+    # With a broken file in place, the router would not start after the next reboot.
+    - name: Test the shared settings
+      when: "not ansible_check_mode and 'router.toml' in host_files"
+      block:
+        - name: Copy the shared settings under another name
+          ansible.builtin.copy: { src: "{{ inventory_dir }}/fleet.toml", dest: /etc/pilothouse/fleet.toml.new, mode: "0644" }
+          changed_when: false
+        - name: Check the router with the new file
+          ansible.builtin.shell: |
+            set -e
+            new=/etc/pilothouse/fleet.toml.new
+            trial=/var/lib/pilothouse/router/trial.toml
+            trap 'rm -f $new $trial' EXIT
+            cmp -s $new /etc/pilothouse/fleet.toml && exit
+            test -s $new || { echo "fleet.toml is empty" >&2; exit 1; }
+            sed "s,^include = \"/etc/pilothouse/fleet.toml\",include = \"$new\"," /var/lib/pilothouse/router/router.toml >$trial
+            pilothouse router check --config $trial
+          changed_when: false
     - name: Copy the shared settings
       ansible.builtin.copy: { src: "{{ inventory_dir }}/fleet.toml", dest: /etc/pilothouse/fleet.toml, mode: "0644", backup: true }
       register: fleet_file
@@ -251,7 +269,7 @@
           ansible.builtin.debug: { msg: "{{ reload.stderr_lines }}" }
           when: reload.stderr | length > 0
       rescue:
-        # With a broken file, the router would not start after the next reboot.
+        # A reload also refuses a valid file that would close a forwarder by mistake.
         - name: Put the former shared settings back
           ansible.builtin.copy: { src: "{{ fleet_file.backup_file }}", dest: /etc/pilothouse/fleet.toml, remote_src: true, mode: "0644" }
           when: fleet_file.backup_file is defined
