@@ -15,7 +15,7 @@ pub fn lost_changes(state: &ClusterState) -> String {
          repeat later `routers forget` commands, and the bans that were made on other machines\n  \
          create new tokens, because all join tokens are dropped ({})",
         age(state),
-        counted(state.tokens.len(), "token"),
+        counted(state.unrevoked_token_count(), "token"),
     );
     if state.level < Some(FeatureLevel::SUPPORTED) {
         text += "\n  run `pilothouse cluster upgrade finalize` if you had run it since then: routers may reject the lists until then";

@@ -144,6 +144,7 @@ pub(crate) async fn write_token(leader: &Leader, token: Token) -> Result<u64, Ad
     } else if token.uses.is_some() {
         leader.node().read(|state| state.require_level(FeatureLevel::SIX))?;
     }
+    leader.node().read(|state| state.judge_overlap(&token))?;
     let clock_ms = leader.node().clock_ms();
     leader
         .node()

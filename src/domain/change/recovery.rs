@@ -120,12 +120,12 @@ const SKIPPED_IDS_MIN: u64 = 50;
 
 /// Prepares a state that may be old, such as that of a snapshot.
 ///
-/// It is unknown which tokens and invitations were used or revoked since, so all of them are dropped. It is also
+/// It is unknown which tokens and invitations were used or revoked since, so none of them stays valid. It is also
 /// unknown which ids were used since, so the next id follows a gap, and is 101 for a small cluster. Routers that were
 /// gone may have returned, so the times since which they were gone are cleared.
 pub fn without_stale_grants(mut state: ClusterState) -> ClusterState {
     state.backdate_spared_routers();
-    state.tokens = Default::default();
+    state.tokens = state.revoked_tokens();
     let last_skipped = (state.next_id().get() + SKIPPED_IDS_MIN).next_multiple_of(100);
     state.invitations.clear();
     state.routers.clear_gone_times();

@@ -44,8 +44,11 @@ impl FeatureLevel {
     /// A stored service may let its clients return from a backup by themselves. A shared token may last, and tokens
     /// name the issuers that they trust.
     pub const TEN: Self = Self(NonZeroU32::MIN.saturating_add(9));
+    /// A lasting token spares the routers that enroll with a token that has a lifetime. The record of a revoked shared
+    /// token stays.
+    pub const ELEVEN: Self = Self(NonZeroU32::MIN.saturating_add(10));
     /// The newest level that this build can read.
-    pub const SUPPORTED: Self = Self::TEN;
+    pub const SUPPORTED: Self = Self::ELEVEN;
     /// The newest level that [`Release::PREVIOUS`](crate::release::Release::PREVIOUS) can read.
     pub const OF_PREVIOUS_RELEASE: Self = Self::TEN;
 

@@ -20,6 +20,8 @@ use crate::identity::principal::RoleKind;
 /// Most tokens that a cluster stores, including used ones that have not expired. A token for several routers counts once
 /// for each of them.
 pub const TOKENS_MAX: usize = 10_000;
+/// Most revoked shared tokens that a cluster remembers, so that `token create --from` refuses them.
+pub const REVOKED_TOKENS_MAX: usize = 1_000;
 /// Shortest lifetime of a token in milliseconds, which leaves time to copy it to a host.
 pub const TOKEN_TTL_MS_MIN: u64 = 60 * 1000;
 /// Longest lifetime of a token in milliseconds: 30 days.
@@ -70,7 +72,8 @@ pub struct LastingRule {
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct Lasting {
     pub rule: LastingRule,
-    /// Routers of its prefix that had used another token, but not yet registered, when this one was stored.
+    /// Routers of its prefix that are not its own, although they may have registered after its creation. They had used
+    /// another token when this one was stored, or have used a token with a lifetime since.
     pub spared: BTreeSet<RouterId>,
 }
 
@@ -168,7 +171,7 @@ pub enum TokenRefusal {
     #[strum(serialize = "token_lifetime")]
     Lifetime,
     /// The cluster knows the token that is to be stored again.
-    #[error("the cluster already has this token, or knows that it has ended")]
+    #[error("the cluster already has this token, or knows that it has expired or was revoked")]
     #[strum(serialize = "token_exists")]
     Exists,
     /// A member runs a build that cannot read tokens.
@@ -284,8 +287,8 @@ impl TokenRecord {
     }
 
     /// Whether this is a lasting token, and a router that first registered at this time is one of its routers. Those
-    /// are the routers that have used it, and the others with its prefix that came later. A recovery loses the users,
-    /// but not that order.
+    /// are the routers that have used it, and the others with its prefix that came later and are not spared. A recovery
+    /// loses the users, but not that order.
     pub fn owns(&self, router: &str, registered_ms: u64) -> bool {
         let Some(lasting) = &self.lasting else { return false };
         if !router.starts_with(self.subject.as_str()) {
@@ -293,6 +296,10 @@ impl TokenRecord {
         }
         let is_later = registered_ms > lasting.rule.created_ms && !lasting.spared.contains(router);
         is_later || self.shared.iter().any(|shared| shared.users.contains_key(router))
+    }
+
+    pub const fn is_revoked(&self) -> bool {
+        self.expires_ms == 0
     }
 
     /// The silence after which the leader forgets the routers of this token; `None` if it does not.

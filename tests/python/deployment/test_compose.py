@@ -433,7 +433,7 @@ def test_manual_upgrades_one_container_at_a_time(clone):
         until(service, lambda service=service: clone.run(service, "health"))
     clone.await_work()
     sh(f"PILOTHOUSE_NEWER_IMAGE={IMAGE} {clone.line(last.replace('run ', 'run -T '))}")
-    assert clone.identities() == before and clone.report("cluster status")["feature_level"] == 10
+    assert clone.identities() == before and clone.report("cluster status")["feature_level"] == 11
 
 
 def test_takes_over_the_volumes_of_0_8(clone):

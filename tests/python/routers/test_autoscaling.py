@@ -96,12 +96,10 @@ def test_uses_limit_the_routers_that_exist():
     succeed("routers ban auto-2")
     assert tokens()[token]["used"] == 1
 
-    # A later router of the prefix takes a place, whichever token it has used.
+    # A permanent host takes no place, although its id has the prefix.
     create("later", "--id auto-later")
     enroll("auto-later", "later")
-    assert tokens()[token]["used"] == 2
-    refused(enrollment("auto-4", "token"), "token_exhausted")
-    succeed("routers forget auto-later")
+    assert tokens()[token]["used"] == 1
     enroll("auto-4")
     assert set(report("token", "revoke", token)["users"]) == {"auto-3", "auto-4"}
 
@@ -116,7 +114,7 @@ def test_forgets_only_the_silent_routers_of_the_token():
     create("earlier", "--prefix auto- --uses 2")
     enroll("auto-earlier", "earlier")
     enroll_without_registering("auto-slow", "earlier")
-    token = create("token", f"--prefix auto- --uses 4 {RULE}")
+    token = create("token", f"--prefix auto- --uses 3 {RULE}")
     stop(start_router("auto-slow", file="earlier"))
     create("lasting", "--prefix fixed- --uses 1 --ttl never")
     enroll("fixed-1", "lasting")
@@ -137,11 +135,11 @@ def test_forgets_only_the_silent_routers_of_the_token():
     stop(leaving)
     refused(enrollment("auto-new", "token"), "token_exhausted")
 
-    spared = {"auto-earlier", "auto-slow", "fixed-1", "revoked-1"}
-    until("the departures", lambda: set(routers("--state departed")) == {"auto-later", "auto-left", "patient-1"})
+    spared = {"auto-earlier", "auto-later", "auto-slow", "fixed-1", "revoked-1"}
+    until("the departures", lambda: set(routers("--state departed")) == {"auto-left", "patient-1"})
     assert set(routers("--state disconnected")) == spared
     states = {group["name"]: group["count"] for group in report("routers", "list", "--summary")["by_state"]}
-    assert (states["departed"], states["disconnected"]) == (3, 4), states
+    assert (states["departed"], states["disconnected"]) == (2, 5), states
     rules = {name: router["forget_after_ms"] for name, router in routers().items()}
     assert (rules["auto-left"], rules["patient-1"]) == (MINUTE_MS, 360 * MINUTE_MS), rules
     assert not any(rules[name] for name in spared), rules
@@ -149,13 +147,12 @@ def test_forgets_only_the_silent_routers_of_the_token():
     await_forgotten("auto-left")
     # The last heartbeat can be a few seconds older than the stop.
     assert time.monotonic() - left_at > 50
-    await_forgotten("auto-later")
     until("the place of the host that never registered", lambda: tokens()[token]["used"] == 1, FORGOTTEN_WITHIN_S)
     assert set(routers()) == {*spared, "patient-1", "auto-running"}
     assert routers()["auto-running"]["registered_ms"] == registered_ms
-    for number in 1, 2, 3:
+    for number in 1, 2:
         enroll(f"auto-new-{number}")
-    refused(enrollment("auto-new-4", "token"), "token_exhausted")
+    refused(enrollment("auto-new-3", "token"), "token_exhausted")
 
 
 def test_check_warns_of_no_departed_router():
@@ -288,6 +285,39 @@ def test_only_a_lost_prefix_token_of_this_cluster_returns():
     succeed(f"token revoke {token}")
     fails_without_a_new_token("--from token", "new token")
     refused(enrollment("auto-1", "token"), "token_expired")
+
+
+def test_revoked_token_does_not_return():
+    site = Site()
+    known = create("known", "--prefix auto- --uses 2 --ttl never")
+    noted = create("noted", "--prefix edge- --uses 2 --ttl never")
+    succeed(f"token revoke {known}")
+    os.remove(".config/pilothouse/restore-notes.jsonl")
+    create("next", "--id web-1")
+    fails_without_a_new_token("--from known", "revoked")
+    succeed("snapshot save older.snapshot")
+    succeed(f"token revoke {noted}")
+
+    site.restore("older.snapshot")
+    fails_without_a_new_token("--from known", "revoked")
+    fails_without_a_new_token("--from noted", noted)
+    refused(enrollment("auto-1", "known"), "token_expired")
+
+
+@pytest.mark.long(part="registry")
+def test_routers_get_time_to_return_after_an_outage_of_the_controllers(network):
+    Site(network, numbers=(1, 2, 3))
+    create("token", f"--prefix auto- --uses 2 {RULE}")
+    network.on(9).far(start, "auto-1", BINARY, "router", "run", "--token-file=token", "--id=auto-1", "--home=auto-1")
+    until("the session", lambda: routers()["auto-1"]["controllers"])
+    sh("for host in 1 2 3 9; do ip link set port$host nomaster; done")
+    time.sleep(90)
+    sh("for host in 1 2 3; do ip link set port$host master switch; done")
+    await_leader()
+    time.sleep(30)
+    assert "auto-1" in routers()
+    # The router's own absence counts from the end of the outage.
+    await_forgotten("auto-1")
 
 
 def relay(port, target):

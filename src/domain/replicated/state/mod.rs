@@ -93,7 +93,8 @@ pub struct ClusterState {
     pub certified_since_s: BTreeMap<RouterId, u64>,
     /// Banned operators; at most [`BANNED_ADMINS_MAX`].
     pub banned_admins: BTreeSet<AdminId>,
-    /// Join tokens; at most [`super::token::TOKENS_MAX`]. Expired ones are removed when the next token is created.
+    /// Join tokens; at most [`super::token::TOKENS_MAX`], and the [revoked ones](Self::revoked_tokens). Expired ones are
+    /// removed when the next token is created.
     pub tokens: Tokens,
     /// Members in maintenance. They still vote, but avoid leadership and sessions. The leader copies this to the list.
     pub drained: BTreeSet<ControllerId>,

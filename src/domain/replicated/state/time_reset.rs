@@ -28,11 +28,14 @@ impl ClusterState {
             return Outcome::TimeReset { before_ms };
         }
         self.time_ms = time_ms;
-        self.tokens.retain(|_, token| token.expires_ms > before_ms);
+        self.drop_ended_tokens(before_ms);
         for lasting in self.tokens.values_mut().filter_map(|token| token.lasting.as_mut()) {
             lasting.rule.created_ms = lasting.rule.created_ms.min(time_ms);
         }
-        let expiring = self.tokens.values_mut().filter(|token| token.lasting.is_none());
+        let expiring = self
+            .tokens
+            .values_mut()
+            .filter(|token| token.lasting.is_none() && !token.is_revoked());
         let token_expiries = expiring.map(|token| &mut token.expires_ms);
         let invitation_expiries = self
             .invitations

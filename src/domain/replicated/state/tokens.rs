@@ -5,6 +5,8 @@
 //!
 //! Terms: redeem, shared in `domain/replicated/token.rs`.
 
+use std::cmp::Reverse;
+
 use super::ClusterState;
 use crate::identity::ids::RouterId;
 use crate::identity::principal::RoleKind;
@@ -12,8 +14,8 @@ use crate::replicated::certificates::{RouterCertificate, RouterNotes, Upkeep};
 use crate::replicated::command::BANNED_ROUTERS_MAX;
 use crate::replicated::feature::FeatureLevel;
 use crate::replicated::token::{
-    FORGOTTEN_KEY, NEVER_MS, Redemption, RedemptionKind, SharedUse, TOKEN_TTL_MS_MAX, TOKEN_TTL_MS_MIN, TOKENS_MAX,
-    Token, TokenRecord, TokenRefusal,
+    FORGOTTEN_KEY, NEVER_MS, REVOKED_TOKENS_MAX, Redemption, RedemptionKind, SharedUse, TOKEN_TTL_MS_MAX,
+    TOKEN_TTL_MS_MIN, TOKENS_MAX, Token, TokenRecord, TokenRefusal, Tokens,
 };
 
 impl ClusterState {
@@ -133,7 +135,7 @@ impl ClusterState {
         self.raise_to(FeatureLevel::TWO);
         // Expired tokens still show which routers have enrolled.
         let lasting = token.lasting.map(|rule| self.begin_lasting(&token.subject, rule));
-        self.tokens.retain(|_, known| known.expires_ms > now_ms);
+        self.drop_ended_tokens(now_ms);
         let expires_ms = match lasting {
             Some(_) => NEVER_MS,
             None => now_ms.saturating_add(token.ttl_ms),
@@ -152,6 +154,37 @@ impl ClusterState {
         Ok(expires_ms)
     }
 
+    /// Deletes the tokens that have ended by this time.
+    pub(super) fn drop_ended_tokens(&mut self, now_ms: u64) {
+        let mut revoked = Tokens::new();
+        if self.level >= Some(FeatureLevel::ELEVEN) {
+            revoked = self.revoked_tokens();
+        }
+        self.tokens.retain(|_, token| token.expires_ms > now_ms);
+        self.tokens.append(&mut revoked);
+    }
+
+    /// The records that keep revoked tokens from being stored again, which only shared tokens can be. They name no
+    /// routers. Beyond the limit, tokens with a lifetime are left out first, and then the oldest.
+    pub fn revoked_tokens(&self) -> Tokens {
+        let mut revoked = Vec::from_iter(&self.tokens);
+        revoked.retain(|(_, token)| token.is_revoked() && token.shared.is_some());
+        revoked.sort_by_key(|(_, token)| Reverse(token.lasting.as_ref().map(|lasting| lasting.rule.created_ms)));
+        let mut kept = Tokens::new();
+        for (id, token) in revoked.into_iter().take(REVOKED_TOKENS_MAX) {
+            let mut token = token.clone();
+            token.shared.iter_mut().for_each(|shared| shared.users.clear());
+            token.lasting.iter_mut().for_each(|lasting| lasting.spared.clear());
+            kept.insert(*id, token);
+        }
+        kept
+    }
+
+    /// How many tokens a recovery would end.
+    pub fn unrevoked_token_count(&self) -> usize {
+        self.tokens.values().filter(|token| !token.is_revoked()).count()
+    }
+
     pub(super) fn redeem_token(&mut self, redemption: &Redemption) -> Result<RedemptionKind, TokenRefusal> {
         let redeemed = self.judge_redemption(redemption, self.time_ms)?;
         if let Some(invitation) = self.invitations.get_mut(&redemption.id) {
@@ -166,6 +199,7 @@ impl ClusterState {
                 None => token.used_by = Some(redemption.key_sha256),
             }
         }
+        self.note_origin(redemption);
         // A router may renew an expired certificate for a grace period. Noting the new key ends that grace for the
         // router's other keys. The certificate's end and issuer are 0 until the router shows the certificate, and
         // `Upkeep::Unknown` means that the router has not reported yet whether it renews its certificate.

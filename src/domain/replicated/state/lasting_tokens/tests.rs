@@ -6,9 +6,8 @@ use crate::identity::principal::RoleKind;
 use crate::negotiation::ProtocolRange;
 use crate::recovery::without_stale_grants;
 use crate::replicated::command::{Change, Command, Outcome, Registration};
-use crate::replicated::feature::FeatureLevel;
 use crate::replicated::state::LogPosition;
-use crate::replicated::token::{NEVER_MS, Redemption, Token, TokenRefusal};
+use crate::replicated::token::{NEVER_MS, REVOKED_TOKENS_MAX, TokenRefusal};
 
 const HOUR: u64 = 3_600_000;
 const LASTING: TokenId = TokenId::from_u128(1);
@@ -181,4 +180,141 @@ fn lasting_token_outlasts_the_years_and_a_time_reset() {
     assert_eq!(to_be_forgotten(&state), ["auto-1"]);
     state.time_ms += 100_000 * HOUR;
     assert_eq!(enroll(&mut state, LASTING, "auto-2"), Ok(()));
+}
+
+fn cluster_at(level: FeatureLevel) -> ClusterState {
+    let mut state = cluster();
+    state.level = Some(level);
+    create(&mut state, lasting_token(0));
+    state
+}
+
+fn own_token(name: &str) -> Token {
+    Token {
+        subject: router(name),
+        uses: None,
+        ..ordinary_token()
+    }
+}
+
+#[test]
+fn router_with_another_token_is_not_the_groups_from_level_11_on() {
+    for token in [own_token("auto-admin"), ordinary_token()] {
+        for (level, expected) in [(FeatureLevel::TEN, vec!["auto-admin"]), (FeatureLevel::ELEVEN, vec![])] {
+            let mut state = cluster_at(level);
+            create(&mut state, token.clone());
+            enroll(&mut state, ORDINARY, "auto-admin").unwrap();
+            register(&mut state, "auto-admin");
+            assert_eq!(to_be_forgotten(&state), expected);
+            assert_eq!(state.used(&state.tokens[&LASTING]), expected.len());
+
+            let mut recovered = without_stale_grants(state);
+            create(&mut recovered, lasting_token(0));
+            assert_eq!(to_be_forgotten(&recovered), expected);
+        }
+    }
+}
+
+#[test]
+fn token_for_a_router_that_would_be_forgotten_needs_level_11() {
+    let mut state = cluster_at(FeatureLevel::TEN);
+    let needs = FeatureLevel::ELEVEN;
+    let refusal = Err(CommandRefusal::BelowLevel { needs });
+    assert_eq!(state.judge_overlap(&own_token("auto-admin")), refusal);
+    assert_eq!(state.judge_overlap(&own_token("admin")), Ok(()));
+    register(&mut state, "auto-1");
+    assert_eq!(state.judge_overlap(&own_token("auto-1")), Ok(()));
+    assert_eq!(cluster_at(needs).judge_overlap(&own_token("auto-admin")), Ok(()));
+}
+
+#[test]
+fn id_of_a_forgotten_permanent_router_can_join_the_group() {
+    let mut state = cluster_at(FeatureLevel::ELEVEN);
+    create(&mut state, own_token("auto-1"));
+    enroll(&mut state, ORDINARY, "auto-1").unwrap();
+    apply(&mut state, Change::Forget(router("auto-1")));
+    enroll(&mut state, LASTING, "auto-1").unwrap();
+    apply(&mut state, Change::Forget(router("auto-1")));
+    register(&mut state, "auto-1");
+    assert_eq!(to_be_forgotten(&state), ["auto-1"]);
+}
+
+#[test]
+fn router_that_enrolls_before_the_token_is_stored_again_is_spared() {
+    let mut state = without_stale_grants(cluster_at(FeatureLevel::ELEVEN));
+    create(&mut state, own_token("auto-admin"));
+    enroll(&mut state, ORDINARY, "auto-admin").unwrap();
+    register(&mut state, "auto-admin");
+    register(&mut state, "auto-1");
+    create(&mut state, lasting_token(0));
+    assert_eq!(to_be_forgotten(&state), ["auto-1"]);
+}
+
+#[test]
+fn spared_routers_stay_spared_when_their_names_reach_the_limit() {
+    let mut state = cluster_at(FeatureLevel::ELEVEN);
+    create(&mut state, ordinary_token());
+    enroll(&mut state, ORDINARY, "auto-a").unwrap();
+    register(&mut state, "auto-a");
+    let lasting = state.tokens.get_mut(&LASTING).unwrap().lasting.as_mut().unwrap();
+    lasting
+        .spared
+        .extend((1..SPARED_MAX).map(|number| router(&format!("auto-{number}"))));
+    enroll(&mut state, ORDINARY, "auto-b").unwrap();
+    register(&mut state, "auto-b");
+    assert_eq!(state.tokens[&LASTING].lasting.as_ref().unwrap().spared.len(), 1);
+    assert_eq!(to_be_forgotten(&state), [""; 0]);
+}
+
+#[test]
+fn revoked_token_is_never_stored_again() {
+    let later_events: [fn(ClusterState) -> ClusterState; 3] = [
+        without_stale_grants,
+        |mut state| {
+            create(&mut state, own_token("other"));
+            state
+        },
+        |mut state| {
+            apply(&mut state, Change::ResetTime { time_ms: 1 });
+            state
+        },
+    ];
+    let shared = Token {
+        id: TokenId::from_u128(3),
+        ..ordinary_token()
+    };
+    for token in [lasting_token(0), shared] {
+        let mut state = cluster();
+        state.level = Some(FeatureLevel::ELEVEN);
+        create(&mut state, token.clone());
+        assert_eq!(without_stale_grants(state.clone()).judge_token(&token, 0), Ok(()));
+        apply(&mut state, Change::RevokeToken(token.id));
+        for event in later_events {
+            let later = without_stale_grants(event(state.clone()));
+            assert_eq!(later.judge_token(&token, 0), Err(TokenRefusal::Exists));
+            assert_eq!(later.unrevoked_token_count(), 0);
+        }
+    }
+}
+
+#[test]
+fn level_10_drops_a_revoked_token_as_older_builds_do() {
+    let mut state = cluster_at(FeatureLevel::TEN);
+    apply(&mut state, Change::RevokeToken(LASTING));
+    create(&mut state, ordinary_token());
+    assert!(state.tokens.keys().eq([&ORDINARY]));
+}
+
+#[test]
+fn only_the_newest_revoked_tokens_are_remembered() {
+    let mut state = cluster_at(FeatureLevel::ELEVEN);
+    apply(&mut state, Change::RevokeToken(LASTING));
+    for number in 1..=REVOKED_TOKENS_MAX as u64 {
+        let mut newer = state.tokens[&LASTING].clone();
+        newer.lasting.as_mut().unwrap().rule.created_ms = number;
+        state.tokens.insert(TokenId::from_u128(u128::from(number) + 10), newer);
+    }
+    let remembered = state.revoked_tokens();
+    assert_eq!(remembered.len(), REVOKED_TOKENS_MAX);
+    assert!(!remembered.contains_key(&LASTING));
 }
