@@ -30,7 +30,7 @@ pub struct BackupFile {
 pub struct BackupConfig {
     pub dir: PathBuf,
     pub every: Duration,
-    /// How many backups are kept; at least one.
+    /// For how many intervals of `every` a backup is kept; at least one.
     pub keep: usize,
     pub after_save: Option<String>,
 }

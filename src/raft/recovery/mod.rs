@@ -26,13 +26,14 @@ use pilothouse_domain::membership::{Member, Membership};
 use pilothouse_domain::state::ClusterState;
 use pilothouse_proto::store;
 use pilothouse_storage::recovery::Remains;
+use pilothouse_storage::snapshots::snapshot_file::SnapshotWriter;
 use pilothouse_storage::{
     Assignment, Directory, DirectoryOptions, LogError, OpenError, SideFile, SnapshotError, SnapshotFile,
 };
 
 mod saving;
 
-pub use saving::{UNFINISHED, UnfinishedSnapshot};
+pub use saving::{Backup, UNFINISHED, UnfinishedSnapshot};
 
 #[derive(Debug, thiserror::Error)]
 pub enum Error {
@@ -230,17 +231,35 @@ impl Node {
     /// Copies the applied state to a temporary file, for a backup. If the log's files are lost, the file is in memory.
     pub async fn copy_of_state(&self, kinds: pilothouse_proto::store::Primaries) -> Result<Copy, snapshot::Error> {
         let files = self.inner.directory.snapshots();
-        let mut state = self.read(ClusterState::clone);
-        // These hold the secrets that decrypt the keys in invitation files, and a restore drops them anyway.
-        state.invitations.clear();
+        let state = self.state_to_save();
         let is_lost = self.lost_file().is_some();
         let copied = tokio::task::spawn_blocking(move || {
-            let files = Some(&files).filter(|_| !is_lost);
-            snapshot::back_up(files, &state, kinds)
+            if is_lost {
+                snapshot::back_up(SnapshotWriter::in_memory, &state, kinds)
+            } else {
+                snapshot::back_up(|position| files.create(position), &state, kinds)
+            }
         })
         .await;
         copied
             .unwrap_or_else(|panicked| std::panic::resume_unwind(panicked.into_panic()))
             .map(Copy)
+    }
+
+    /// Takes the applied state, and waits until this controller's own disk has its entries. So not even a loss of power
+    /// leaves a backup that is newer than the log beside it. The caller sets the deadline.
+    pub async fn backup(&self, kinds: store::Primaries) -> Result<Backup, LogError> {
+        let state = self.state_to_save();
+        if self.lost_file().is_none() {
+            self.inner.directory.flusher().sync().await?;
+        }
+        Ok(Backup { state, kinds })
+    }
+
+    fn state_to_save(&self) -> ClusterState {
+        let mut state = self.read(ClusterState::clone);
+        // These hold the secrets that decrypt the keys in invitation files, and a restore drops them anyway.
+        state.invitations.clear();
+        state
     }
 }

@@ -4,11 +4,14 @@
 use std::io::{self, Write};
 use std::path::Path;
 
-use super::{Copy, Error, state_in, state_without_routers};
+use super::{Error, state_in};
+use crate::codec::{SnapshotDecoder, encode_backup};
 use crate::state::snapshot;
 use pilothouse_domain::state::ClusterState;
 use pilothouse_ops::host::files::NewFile;
+use pilothouse_proto::store;
 use pilothouse_storage::SnapshotFile;
+use pilothouse_storage::snapshots::snapshot_file::{FRAME_BYTES, SnapshotWriter};
 
 /// Snapshots are readable by their owner only: they contain every router, and hashes of tokens.
 const MODE: u32 = 0o600;
@@ -66,21 +69,26 @@ impl Write for UnfinishedSnapshot {
     }
 }
 
-impl Copy {
-    /// Copies the state to `target`, and blocks until that is done. After an error `target` is unchanged.
-    pub fn save_as(&self, target: &Path) -> Result<(), Error> {
-        let mut saving = UnfinishedSnapshot::begin(target)?;
-        let mut written = 0;
-        while written < self.length_bytes() {
-            let piece = self.0.read_chunk(written).map_err(|why| Error::Snapshot(why.into()))?;
-            saving.write_all(&piece).map_err(|source| Error::Write {
-                path: target.to_path_buf(),
-                source,
-            })?;
-            written += piece.len() as u64;
-        }
-        saving.0.file().sync_all().map_err(|why| saving.failed(why))?;
-        state_without_routers(saving.0.temporary())?;
+/// The state of a running controller, which takes no disk space until it is saved. Its functions block.
+#[derive(Debug)]
+pub struct Backup {
+    pub(super) state: ClusterState,
+    pub(super) kinds: store::Primaries,
+}
+
+impl Backup {
+    /// The size that its file will have.
+    pub fn length_bytes(&self) -> u64 {
+        let records = encode_backup(&self.state, self.kinds.clone());
+        FRAME_BYTES + records.map(|record| record.len() as u64).sum::<u64>()
+    }
+
+    /// Writes and checks the file. After an error `target` is unchanged.
+    pub fn save_as(self, target: &Path) -> Result<(), Error> {
+        let saving = UnfinishedSnapshot::begin(target)?;
+        let begin = |position| SnapshotWriter::into_file(saving.0.temporary(), position);
+        let file = snapshot::back_up(begin, &self.state, self.kinds)?;
+        snapshot::read_with(&file, SnapshotDecoder::without_routers())?;
         saving.commit()
     }
 }
@@ -88,6 +96,7 @@ impl Copy {
 #[cfg(test)]
 mod tests {
     use super::*;
+    use crate::recovery::state_without_routers;
     use pilothouse_domain::command::Registration;
     use pilothouse_domain::feature::FeatureLevel;
     use pilothouse_domain::ids::{BootId, RouterId};
@@ -119,8 +128,13 @@ mod tests {
                 .push_with(&registration, &Default::default(), &Default::default())
         );
         let path = folder.path().join("backup");
-        let copy = Copy(snapshot::back_up(None, &state, Default::default()).unwrap());
-        copy.save_as(&path).unwrap();
+        let backup = Backup {
+            state: state.clone(),
+            kinds: Default::default(),
+        };
+        let length_bytes = backup.length_bytes();
+        backup.save_as(&path).unwrap();
+        assert_eq!(path.metadata().unwrap().len(), length_bytes);
         assert_eq!(state_in(&path).unwrap().1, state);
         assert_eq!(state_without_routers(&path).unwrap(), without_routers);
     }

@@ -129,19 +129,19 @@ fn copy_in_steps(
     encode(files.create(position)?, position, encode_snapshot(state), after_step)
 }
 
-/// Writes a backup, which also has the kinds of the services. Without `files` it is written into memory, for
-/// a controller that has lost its data directory.
+/// Writes a backup, which also has the kinds of the services. `begin` decides where it goes.
 pub(crate) fn back_up(
-    files: Option<&SnapshotFiles>,
+    begin: impl FnOnce(LogPosition) -> Result<SnapshotWriter, SnapshotError>,
     state: &ClusterState,
     kinds: store::Primaries,
 ) -> Result<SnapshotFile, Error> {
     let position = state.applied.ok_or(Error::NothingApplied)?;
-    let writer = match files {
-        Some(files) => files.create(position)?,
-        None => SnapshotWriter::in_memory(position)?,
-    };
-    encode(writer, position, codec::encode_backup(state, kinds), &mut || ())
+    encode(
+        begin(position)?,
+        position,
+        codec::encode_backup(state, kinds),
+        &mut || (),
+    )
 }
 
 /// What a backup says about the kinds of the services. Backups before version 0.13 say nothing.

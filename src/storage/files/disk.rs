@@ -36,3 +36,13 @@ pub fn free_bytes(path: &Path) -> io::Result<u64> {
     )]
     Ok(u64::from(stat.blocks_available()).saturating_mul(u64::from(stat.fragment_size())))
 }
+
+/// Size, in bytes, of the file system that contains `path`.
+pub fn total_bytes(path: &Path) -> io::Result<u64> {
+    let stat = nix::sys::statvfs::statvfs(path)?;
+    #[allow(
+        clippy::useless_conversion,
+        reason = "the width of these fields depends on the platform"
+    )]
+    Ok(u64::from(stat.blocks()).saturating_mul(u64::from(stat.fragment_size())))
+}

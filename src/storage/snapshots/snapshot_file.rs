@@ -37,7 +37,7 @@ const HEADER_BYTES: usize = 8 + 1 + 8 + 8;
 const DIGEST_BYTES: usize = 32;
 const TRAILER_BYTES: usize = 8 + DIGEST_BYTES;
 /// Size of header and trailer.
-pub(crate) const FRAME_BYTES: u64 = (HEADER_BYTES + TRAILER_BYTES) as u64;
+pub const FRAME_BYTES: u64 = (HEADER_BYTES + TRAILER_BYTES) as u64;
 
 /// A complete and verified snapshot. Clones share one open file, which stays readable after a newer snapshot replaced
 /// it.
@@ -208,15 +208,27 @@ impl SnapshotWriter {
     /// Starts a snapshot that needs no disk, and cannot be installed.
     pub fn in_memory(position: LogPosition) -> Result<Self, SnapshotError> {
         let path = PathBuf::from("in memory");
+        let file = memory_file().map_err(failed("create", &path))?;
+        Ok(Self::into_open_file(file, path, position))
+    }
+
+    /// Starts a snapshot in an existing, empty file. The caller sees to the space, and removes the file after an error.
+    pub fn into_file(path: &Path, position: LogPosition) -> Result<Self, SnapshotError> {
+        let opened = File::options().read(true).write(true).open(path);
+        let file = opened.map_err(failed("create", path))?;
+        Ok(Self::into_open_file(file, path.to_owned(), position))
+    }
+
+    fn into_open_file(file: File, path: PathBuf, position: LogPosition) -> Self {
         let partial = PartialFile {
-            file: memory_file().map_err(failed("create", &path))?,
+            file,
             path,
             length_bytes: 0,
             synced_bytes: 0,
             free_space: FreeSpace::from_fn(|_| Ok(u64::MAX)),
             uninstalled: None,
         };
-        Ok(Self::new(partial, position))
+        Self::new(partial, position)
     }
 
     fn new(partial: PartialFile, position: LogPosition) -> Self {

@@ -1,21 +1,19 @@
-//! The files of one controller's backups: their names, and which of them are kept.
+//! The files of one controller's backups, and their names. `retention` decides which of them are kept.
 
+use std::cmp::Reverse;
 use std::ffi::OsStr;
 use std::fs;
 use std::io;
-use std::path::PathBuf;
+use std::path::{Path, PathBuf};
 use std::time::{Duration, SystemTime, UNIX_EPOCH};
 
 use time::{Date, OffsetDateTime};
 
+use super::retention;
 use pilothouse_domain::controller_list::Epoch;
 use pilothouse_domain::ids::{ClusterId, ControllerName};
 use pilothouse_ops::host::files::NewFile;
 use pilothouse_raft::recovery::UNFINISHED;
-
-/// Up to this many of the newest backups are kept whatever their times, so that a mistake does not at once replace the
-/// backup from just before it. They take at most a third of all places.
-const RECENT_MAX: usize = 4;
 
 /// A complete snapshot.
 #[derive(Debug, Clone, PartialEq, Eq)]
@@ -27,7 +25,7 @@ pub(super) struct SavedSnapshot {
 /// The backups of one controller in one epoch. Other controllers may keep theirs in the same directory, and a restored
 /// cluster never removes the backups from before its restore.
 #[derive(Debug, Clone)]
-pub(super) struct BackupFiles {
+pub(crate) struct BackupFiles {
     pub(super) dir: PathBuf,
     /// What precedes the time in their names.
     prefix: String,
@@ -36,7 +34,7 @@ pub(super) struct BackupFiles {
 }
 
 impl BackupFiles {
-    pub(super) fn new(dir: PathBuf, cluster: ClusterId, epoch: Epoch, name: &ControllerName) -> Self {
+    pub(crate) fn new(dir: PathBuf, cluster: ClusterId, epoch: Epoch, name: &ControllerName) -> Self {
         let cluster = cluster.to_string();
         // Controllers of several clusters may share a name and a directory.
         let prefix = format!("pilothouse-{}-{name}-", cluster.split('-').next().unwrap_or_default());
@@ -74,7 +72,7 @@ impl BackupFiles {
     }
 
     /// The complete snapshots, oldest first.
-    fn all(&self) -> io::Result<Vec<SavedSnapshot>> {
+    pub(super) fn all(&self) -> io::Result<Vec<SavedSnapshot>> {
         let mut all = Vec::new();
         for entry in fs::read_dir(&self.dir)? {
             let entry = entry?;
@@ -86,20 +84,38 @@ impl BackupFiles {
         Ok(all)
     }
 
+    /// The paths, in the reverse order of their saving. Those from the future come last, because they were saved before
+    /// the clock was set back.
+    pub(crate) fn newest_first(&self, now: SystemTime) -> io::Result<Vec<PathBuf>> {
+        let mut all = self.all()?;
+        all.sort_by_key(|saved| (saved.at > now, Reverse(saved.at)));
+        Ok(Vec::from_iter(all.into_iter().map(|saved| saved.file)))
+    }
+
     pub(super) fn newest(&self) -> io::Result<Option<SavedSnapshot>> {
-        let Some(SavedSnapshot { file, .. }) = self.all()?.pop() else {
+        let Some(file) = self.newest_first(SystemTime::now())?.into_iter().next() else {
             return Ok(None);
         };
         let at = fs::metadata(&file)?.modified()?;
         Ok(Some(SavedSnapshot { file, at }))
     }
 
-    /// Removes all but `keep` backups, after one was saved `now`.
-    pub(super) fn remove_surplus(&self, now: SystemTime, keep: usize, every: Duration) -> io::Result<()> {
+    /// Removes the backups that `keep` does not ask for, after one was saved `now`. The file `in_use` stays.
+    pub(super) fn remove_surplus(
+        &self,
+        now: SystemTime,
+        keep: usize,
+        every: Duration,
+        in_use: Option<&Path>,
+    ) -> io::Result<()> {
         let mut all = self.all()?;
-        while all.len() > keep {
-            let times = Vec::from_iter(all.iter().map(|saved| saved.at));
-            fs::remove_file(all.remove(least_valuable(&times, now, keep, every)).file)?;
+        let mut times = Vec::from_iter(all.iter().map(|saved| saved.at));
+        while let Some(index) = retention::surplus(&times, now, keep, every) {
+            times.remove(index);
+            let file = all.remove(index).file;
+            if Some(file.as_path()) != in_use {
+                fs::remove_file(file)?;
+            }
         }
         Ok(())
     }
@@ -120,19 +136,14 @@ impl BackupFiles {
     }
 }
 
-/// The index of the backup to remove next, among these ascending times. A backup that is not the last of its interval
-/// goes before any other, so a burst of changes cannot flush the backups of earlier days.
-fn least_valuable(times: &[SystemTime], now: SystemTime, keep: usize, every: Duration) -> usize {
-    // A backup with a later time was saved before the clock was set back.
-    if let Some(index) = times.iter().position(|at| *at > now) {
-        return index;
-    }
-    let interval = |at: SystemTime| at.duration_since(UNIX_EPOCH).unwrap_or_default().as_secs() / every.as_secs();
-    let recent = (keep / 3).clamp(1, RECENT_MAX);
-    let mut older = times.windows(2).take(times.len().saturating_sub(recent));
-    older
-        .position(|pair| interval(pair[0]) == interval(pair[1]))
-        .unwrap_or(0)
+/// All files in a folder that are named like snapshots, whichever cluster they belong to.
+pub(crate) fn snapshots_in(dir: &Path) -> Vec<PathBuf> {
+    let paths = fs::read_dir(dir)
+        .into_iter()
+        .flatten()
+        .flatten()
+        .map(|entry| entry.path());
+    Vec::from_iter(paths.filter(|path| path.extension() == Some(OsStr::new("snapshot")) && path.is_file()))
 }
 
 #[cfg(test)]
@@ -154,7 +165,7 @@ mod tests {
     fn save(files: &BackupFiles, since_1970: Duration, keep: usize) {
         let at = UNIX_EPOCH + since_1970;
         fs::write(files.path_at(at), b"").unwrap();
-        files.remove_surplus(at, keep, DAY).unwrap();
+        files.remove_surplus(at, keep, DAY, None).unwrap();
     }
 
     fn seconds(files: &BackupFiles) -> Vec<u64> {
@@ -186,21 +197,25 @@ mod tests {
     }
 
     #[test]
-    fn burst_of_changes_does_not_flush_earlier_days() {
+    fn backup_that_is_being_copied_stays_until_its_copy_has_ended() {
         let dir = tempfile::tempdir().unwrap();
         let files = files(&dir, 1);
-        (0..20).for_each(|day| save(&files, DAY * day, 14));
-        (0..100).for_each(|second| save(&files, DAY * 20 + Duration::from_secs(second), 14));
-        let days = (10..20).map(|day| day * 86_400);
-        let burst = (96..100).map(|second| 20 * 86_400 + second);
-        assert_eq!(seconds(&files), Vec::from_iter(days.chain(burst)));
+        (0..3).for_each(|day| save(&files, DAY * day, 3));
+        let in_use = files.path_at(UNIX_EPOCH);
+        files
+            .remove_surplus(UNIX_EPOCH + DAY * 2, 1, DAY, Some(&in_use))
+            .unwrap();
+        assert_eq!(seconds(&files), [0, 2 * 86_400]);
+        save(&files, DAY * 3, 1);
+        assert_eq!(seconds(&files), [3 * 86_400]);
     }
 
     #[test]
-    fn keeps_a_new_backup_after_the_clock_was_set_back() {
+    fn backup_from_before_a_correction_of_the_clock_is_not_the_newest() {
         let dir = tempfile::tempdir().unwrap();
         let files = files(&dir, 1);
-        [8, 9, 1].into_iter().for_each(|day| save(&files, DAY * day, 2));
-        assert_eq!(seconds(&files), [86_400, 9 * 86_400]);
+        [8, 9, 1, 2].into_iter().for_each(|day| save(&files, DAY * day, 4));
+        let expected = [2, 1, 9, 8].map(|day| files.path_at(UNIX_EPOCH + DAY * day));
+        assert_eq!(files.newest_first(UNIX_EPOCH + DAY * 2).unwrap(), expected);
     }
 }

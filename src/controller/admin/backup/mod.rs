@@ -10,13 +10,16 @@ use crate::cluster::leader::Leader;
 use crate::transport::tasks::Tasks;
 use pilothouse_domain::state::ClusterState;
 use pilothouse_proto::admin::{SaveSnapshotRequest, SnapshotPiece};
+use pilothouse_proto::store;
 use pilothouse_raft::Node;
-use pilothouse_raft::recovery::Copy;
 use pilothouse_rpc::errors::AdminError;
 
 mod copies;
-mod files;
+pub(crate) mod files;
+mod retention;
 mod scheduled;
+mod sending;
+mod writing;
 
 pub(crate) use scheduled::save_on_schedule;
 
@@ -87,14 +90,14 @@ impl Snapshots {
         if !stale {
             self.leader.catch_up(CURRENT_WITHIN).await?;
         }
-        let copy = self.copy().await.map_err(snapshot_failed)?;
+        let copy = self.leader.node().copy_of_state(self.kinds()).await;
+        let copy = copy.map_err(snapshot_failed)?;
         Ok(self.copies.begin(place, copy))
     }
 
-    /// The state, and which services have a primary. The log does not have that for a service from a file.
-    async fn copy(&self) -> Result<Copy, pilothouse_raft::state::snapshot::Error> {
-        let node = self.leader.node();
-        node.copy_of_state(self.checker.kinds_for_backup(node)).await
+    /// Which services have a primary. The log does not have that for a service from a file.
+    fn kinds(&self) -> store::Primaries {
+        self.checker.kinds_for_backup(self.leader.node())
     }
 }
 

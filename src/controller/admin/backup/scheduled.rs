@@ -4,45 +4,35 @@
 //! another host, because a backup beside the cluster is lost with the cluster.
 
 use std::collections::{BTreeMap, BTreeSet};
-use std::os::unix::fs::MetadataExt as _;
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
 use std::time::{Duration, SystemTime};
 
-use tokio::time::{Instant, sleep};
+use tokio::time::{Instant, sleep, timeout};
 
 use super::files::{BackupFiles, SavedSnapshot};
+use super::sending::{BackupSender, Failures};
+use super::writing::BackupWriter;
 use super::{CURRENT_WITHIN, Snapshots};
 use crate::config::BackupConfig;
 use crate::metrics::Metrics;
-use pilothouse_domain::disk_space::ACCEPTED_FROM_BYTES;
 use pilothouse_domain::feature::FeatureLevel;
-use pilothouse_domain::ids::{AdminId, ControllerName, RouterId};
-use pilothouse_domain::retry::{self, Backoff};
+use pilothouse_domain::ids::{AdminId, ControllerName, RouterId, TokenId};
 use pilothouse_domain::services::definitions::Definitions;
 use pilothouse_domain::state::{AppliedMembership, ClusterState};
 use pilothouse_ops::blocking;
 use pilothouse_ops::events::{Event, Events, Kind, Subject};
-use pilothouse_ops::host::command;
-use pilothouse_raft::recovery::{Copy, state_without_routers};
-use pilothouse_storage::files::disk::free_bytes;
+use pilothouse_raft::recovery::state_without_routers;
 
-/// Longest run of `backup.after_save`. It is ended sooner if the next snapshot is due.
-const AFTER_SAVE_MAX: Duration = Duration::from_secs(3_600);
 /// Longest time to write a snapshot before an operator is alerted.
 const SAVE_MAX: Duration = Duration::from_secs(1_800);
-/// Shortest and longest pause before a failed backup is repeated. The pause is also at most the interval of the
-/// backups.
-const AGAIN: Backoff = Backoff {
-    base: Duration::from_secs(5),
-    cap: Duration::from_secs(1_800),
-};
+/// Longest wait for the sync of the log that precedes a backup.
+const SYNC_TIMEOUT: Duration = Duration::from_secs(30);
 /// How often the controller looks for changes, or for a first leader.
 const LOOK_INTERVAL: Duration = Duration::from_secs(2);
 /// Shortest and longest time between two backups for changes. It doubles while changes keep coming.
 const CHANGE_GAP_MIN: Duration = Duration::from_secs(5);
 const CHANGE_GAP_MAX: Duration = Duration::from_secs(900);
-const MIB: u64 = 1024 * 1024;
 
 /// The part of the state that only an operator could bring back. Routers register again by themselves.
 #[derive(Debug, Default, PartialEq)]
@@ -52,6 +42,9 @@ struct OperatorsWork {
     banned: BTreeSet<RouterId>,
     certified_since_s: BTreeMap<RouterId, u64>,
     banned_admins: BTreeSet<AdminId>,
+    /// These keep a token from returning, or from claiming other routers, when it is stored again.
+    revoked_tokens: BTreeSet<TokenId>,
+    spared_routers: BTreeSet<RouterId>,
     level: Option<FeatureLevel>,
 }
 
@@ -65,12 +58,15 @@ struct Contents {
 
 impl Contents {
     fn of(state: &ClusterState) -> Self {
+        let lasting = state.tokens.values().filter_map(|token| token.lasting.as_ref());
         let work = OperatorsWork {
             membership: state.membership.clone(),
             definitions: state.definitions.clone(),
             banned: state.banned.clone(),
             certified_since_s: state.certified_since_s.clone(),
             banned_admins: state.banned_admins.clone(),
+            revoked_tokens: state.revoked_tokens().into_keys().collect(),
+            spared_routers: lasting.flat_map(|lasting| lasting.spared.iter().cloned()).collect(),
             level: state.level,
         };
         let index = applied_index(state);
@@ -97,13 +93,12 @@ fn applied_index(state: &ClusterState) -> u64 {
 struct Backups {
     snapshots: Snapshots,
     events: Events,
-    backup: BackupConfig,
-    data_dir: PathBuf,
-    files: BackupFiles,
+    metrics: Metrics,
+    writer: BackupWriter,
+    /// `None` without `after_save`.
+    sender: Option<BackupSender>,
     newest: Option<SavedSnapshot>,
     contents: Contents,
-    /// Whether `after_save` still has to succeed for the newest backup.
-    is_unsent: bool,
 }
 
 /// Saves the backups; never returns.
@@ -124,29 +119,32 @@ pub(crate) async fn save_on_schedule(
     };
     let files = BackupFiles::new(backup.dir.clone(), cluster, epoch, &name);
     let (newest, contents) = read_newest(files.clone()).await.unzip();
-    // With `after_save`, a snapshot counts as a backup only once that command has succeeded. It is unknown whether the
-    // command succeeded before the restart, so it runs again.
-    if let Some(newest) = &newest
-        && backup.after_save.is_none()
-    {
-        metrics.backed_up(newest.at);
-    }
     let mut backups = Backups {
-        is_unsent: newest.is_some() && backup.after_save.is_some(),
         snapshots,
         events,
-        backup,
-        data_dir,
-        files,
-        newest,
+        metrics,
+        sender: backup
+            .after_save
+            .clone()
+            .map(|line| BackupSender::new(line, backup.every)),
+        writer: BackupWriter {
+            files,
+            config: backup,
+            data_dir,
+        },
+        newest: None,
         contents: contents.unwrap_or_default(),
     };
+    // It is unknown whether `after_save` succeeded before the restart, so it runs again.
+    if let Some(newest) = newest {
+        backups.set_newest(newest);
+    }
     // A controller that is still joining has nothing to save, and no failure to report. It hears from the leader before
     // it has applied the membership with the leader's address.
     while backups.newest.is_none() && !backups.snapshots.leader.has_caught_up() {
         sleep(LOOK_INTERVAL).await;
     }
-    backups.run(&metrics).await;
+    backups.run().await;
 }
 
 /// The newest backup, unless it is damaged.
@@ -160,125 +158,89 @@ async fn read_newest(files: BackupFiles) -> Option<(SavedSnapshot, Contents)> {
 }
 
 impl Backups {
-    async fn run(&mut self, metrics: &Metrics) {
+    async fn run(&mut self) {
         let node = self.snapshots.leader.node().clone();
-        let mut failures = 0;
+        let mut failures = Failures::default();
         let mut gap = CHANGE_GAP_MIN;
         let mut saved_at = Instant::now();
-        let mut retry_at = Instant::now();
+        let mut reported = None;
         loop {
             let is_changed = saved_at.elapsed() >= gap && node.read(|state| self.contents.lacks_work_of(state));
             if !is_changed && saved_at.elapsed() >= gap {
                 gap = CHANGE_GAP_MIN;
             }
-            let needs_snapshot = is_changed || self.due_in().is_zero();
-            // A remote host that is down for long must not hold up new snapshots here.
-            let may_try = Instant::now() >= retry_at || (needs_snapshot && self.is_unsent);
-            if may_try && (needs_snapshot || self.is_unsent) {
-                match self.back_up(needs_snapshot, is_changed).await {
-                    Ok(at) => {
-                        failures = 0;
-                        metrics.backed_up(at);
-                        self.events.resolve(Kind::BackupFailed, &Subject::Itself);
-                    }
-                    Err(message) => {
-                        retry_at = Instant::now() + retry::delay(AGAIN, failures, node.random()).min(self.backup.every);
-                        failures = failures.saturating_add(1);
-                        self.events.raise(Event::BackupFailed { message });
-                    }
+            if (is_changed || self.is_due()) && failures.allows_attempt() {
+                match self.save(is_changed).await {
+                    Ok(()) => failures = Failures::default(),
+                    Err(message) => failures.add(message, self.writer.config.every, node.random()),
                 }
                 if is_changed {
                     saved_at = Instant::now();
                     gap = (gap * 2).min(CHANGE_GAP_MAX);
                 }
             }
+            let mut problem = failures.message();
+            if let Some(sender) = &mut self.sender {
+                if let Some(at) = sender.advance(node.random()).await {
+                    self.metrics.backed_up(at);
+                }
+                problem = problem.or(sender.problem(Instant::now()));
+            }
+            match problem.clone() {
+                None => self.events.resolve(Kind::BackupFailed, &Subject::Itself),
+                Some(message) if problem != reported => self.events.raise(Event::BackupFailed { message }),
+                Some(_) => {}
+            }
+            reported = problem;
             sleep(LOOK_INTERVAL).await;
         }
     }
 
-    fn due_in(&self) -> Duration {
-        self.newest.as_ref().map_or(Duration::ZERO, |newest| {
-            due_in(newest.at, SystemTime::now(), self.backup.every)
-        })
+    fn is_due(&self) -> bool {
+        let Some(newest) = &self.newest else { return true };
+        let is_lost = self.sender.as_ref().is_some_and(BackupSender::lacks_its_file);
+        is_lost || due_in(newest.at, SystemTime::now(), self.writer.config.every).is_zero()
     }
 
-    /// Saves a snapshot if one is needed, and runs `after_save` for the newest one. Returns that snapshot's time.
-    async fn back_up(&mut self, needs_snapshot: bool, is_changed: bool) -> Result<SystemTime, String> {
-        self.is_unsent = false;
-        let saved = match self.newest.clone() {
-            Some(newest) if !needs_snapshot && newest.file.exists() => newest,
-            _ => self.save(is_changed).await?,
-        };
-        if let Some(line) = &self.backup.after_save {
-            let limit = self.due_in().clamp(AGAIN.base, AFTER_SAVE_MAX);
-            let ran = command::run(line, limit, &[("SNAPSHOT_FILE", saved.file.as_os_str())]).await;
-            self.is_unsent = ran.is_err();
-            ran.map_err(|why| format!("backup.after_save for {}: {why}", saved.file.display()))?;
+    /// With `after_save`, a snapshot counts as a backup only once that command has succeeded.
+    fn set_newest(&mut self, saved: SavedSnapshot) {
+        match &mut self.sender {
+            Some(sender) => sender.offer(saved.clone()),
+            None => self.metrics.backed_up(saved.at),
         }
-        Ok(saved.at)
+        self.newest = Some(saved);
     }
 
-    async fn save(&mut self, is_changed: bool) -> Result<SavedSnapshot, String> {
+    async fn save(&mut self, is_changed: bool) -> Result<(), String> {
         let leader = &self.snapshots.leader;
         // An applied change is worth saving even if the leader has gone since. Any other backup must be current.
         if !is_changed || self.newest.is_none() {
             leader.catch_up(CURRENT_WITHIN).await.map_err(|why| why.to_string())?;
         }
-        // This is read before the copy, so a change in between causes another backup, and is not missed.
+        // This is read before the state is taken, so a change in between causes another backup, and is not missed.
         let contents = leader.node().read(Contents::of);
-        let copy = self.snapshots.copy().await.map_err(|why| why.to_string())?;
-        let files = self.files.clone();
-        let backup = self.backup.clone();
-        let data_dir = self.data_dir.clone();
-        let mut saving = std::pin::pin!(blocking(move || {
-            check_space(&files.dir, &data_dir, copy.length_bytes())?;
-            write_backup(&files, &copy, &backup)
-        }));
-        let saved = match tokio::time::timeout(SAVE_MAX, &mut saving).await {
+        let taken = timeout(SYNC_TIMEOUT, leader.node().backup(self.snapshots.kinds())).await;
+        let taken = taken.map_err(|_| "the disk of the log does not store its newest entries")?;
+        let backup = taken.map_err(|why| why.to_string())?;
+        let writer = self.writer.clone();
+        let in_use = self.sender.as_ref().and_then(BackupSender::file_in_use);
+        let in_use = in_use.map(Path::to_owned);
+        let mut saving = std::pin::pin!(blocking(move || writer.write(backup, in_use.as_deref())));
+        let saved = match timeout(SAVE_MAX, &mut saving).await {
             Ok(saved) => saved?,
             // A thread that waits for a disk cannot be stopped, and a second one would wait, too.
             Err(_) => {
                 let minutes = SAVE_MAX.as_secs() / 60;
-                let dir = self.files.dir.display();
+                let dir = self.writer.files.dir.display();
                 let message = format!("{dir} did not store the snapshot within {minutes} minutes");
                 self.events.raise(Event::BackupFailed { message });
                 saving.await?
             }
         };
-        self.newest = Some(saved.clone());
+        self.set_newest(saved);
         self.contents = contents;
-        Ok(saved)
+        Ok(())
     }
-}
-
-/// Fails if a backup on the disk of the data would take the space that the log and new registrations need.
-fn check_space(dir: &Path, data_dir: &Path, length_bytes: u64) -> Result<(), String> {
-    let disk = |path: &Path| path.metadata().ok().map(|found| found.dev());
-    let needed = length_bytes + ACCEPTED_FROM_BYTES;
-    match free_bytes(dir) {
-        Ok(free) if free < needed && disk(dir) == disk(data_dir) => Err(format!(
-            "{} has {} MiB free, and needs {} MiB to leave room for the log",
-            dir.display(),
-            free / MIB,
-            needed.div_ceil(MIB)
-        )),
-        _ => Ok(()),
-    }
-}
-
-/// Writes the snapshot file, and then removes the surplus of older ones. It blocks.
-fn write_backup(files: &BackupFiles, copy: &Copy, backup: &BackupConfig) -> Result<SavedSnapshot, String> {
-    let at = SystemTime::now();
-    let file = files.path_at(at);
-    files
-        .remove_unfinished()
-        .map_err(|why| format!("{}: {why}", files.dir.display()))?;
-    copy.save_as(&file).map_err(|why| why.to_string())?;
-    tracing::info!(file = %file.display(), "saved a snapshot of the cluster");
-    if let Err(why) = files.remove_surplus(at, backup.keep, backup.every) {
-        tracing::warn!(dir = %files.dir.display(), %why, "cannot remove older backups");
-    }
-    Ok(SavedSnapshot { file, at })
 }
 
 /// Time until the next snapshot, given the time of the last one. After the clock was set back by more than the interval,

@@ -133,7 +133,7 @@ events! {
         hint: "restart that controller",
     }
 
-    /// A snapshot could not be saved, or the command that copies it to another host failed. Ends when one succeeds.
+    /// A snapshot could not be saved, or the command that copies it to another host fails or hangs. Ends when one succeeds.
     BackupFailed = 32 { message: String } => {
         reporter: Controller,
         nature: Lasting,
