@@ -18,6 +18,8 @@ pub enum ControllerError {
     OtherCertificate { certificate: Role, id: ControllerId },
     #[error(transparent)]
     Directory(#[from] OpenError),
+    #[error(transparent)]
+    OlderData(#[from] OlderData),
     #[error("cannot listen on {address} ({key}): {source}; stop the process that uses it, or choose another port")]
     Bind {
         key: &'static str,
@@ -34,4 +36,18 @@ pub enum ControllerError {
     Fatal(#[from] Fatal),
     #[error("the task {task} panicked; the process ends, start it again; if it repeats, report it with the log")]
     Panicked { task: &'static str },
+}
+
+/// The log lacks entries that this controller had stored, and perhaps confirmed.
+#[derive(Debug, thiserror::Error)]
+#[error(
+    "{} is an older copy of this controller's data: its log ends at index {log_end}, but the backup {} has index {saved}",
+    data_dir.display(),
+    backup.display()
+)]
+pub struct OlderData {
+    pub(crate) data_dir: PathBuf,
+    pub(crate) log_end: u64,
+    pub(crate) backup: PathBuf,
+    pub(crate) saved: u64,
 }

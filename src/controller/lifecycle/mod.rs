@@ -1,6 +1,7 @@
 //! Starts and runs a controller: it opens the data directory, starts Raft, and joins the services to their ports. The
 //! submodules also stop a controller, and recover one after a lost majority.
 
+pub mod newer_backups;
 pub(crate) mod ports;
 pub mod recovering;
 pub(crate) mod relay;
@@ -95,6 +96,7 @@ impl RunningController {
             Directory::open_with(&path, storage).map(|directory| (directory, Files::of(&path).load()))
         })
         .await?;
+        newer_backups::compare_in_time(config, &directory).await?;
         // Start Raft. With `check_list`, it forms no cluster whose list routers would reject.
         let dialer = parts.dialer.unwrap_or_else(|| Arc::new(Dialer(security.clone())));
         let seams = Seams {

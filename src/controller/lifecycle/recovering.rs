@@ -2,7 +2,7 @@
 //! or a new one with a snapshot, continues alone in a later epoch. The others are added again as new members.
 //!
 //! Routers take the lists of a later epoch for newer than all earlier ones. A *recovery* continues from a controller's
-//! own data directory, and a *restore* from a snapshot.
+//! own data directory, or from a newer backup beside it. A *restore* continues from a snapshot that an operator chooses.
 //!
 //! Nothing is written before a plan is carried out, and even then nothing is deleted.
 //!
@@ -11,6 +11,7 @@
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
 
+use super::newer_backups::newest_after;
 use crate::balancing::checker::saved::prepare_for_new_epoch;
 use crate::config::{Advertise, Bootstrap, ControllerConfig};
 use crate::transport::dialer::Dialer;
@@ -52,6 +53,12 @@ pub enum RecoveryError {
         listed(.0), if .0.len() == 1 { "s" } else { "" }
     )]
     Answering(Vec<ControllerId>),
+    #[error(
+        "the backup {} is newer than the data, and shows that controller {id} was removed: recover another controller, \
+         or restore that backup with `pilothouse cluster restore`",
+        backup.display()
+    )]
+    RemovedSince { backup: PathBuf, id: ControllerId },
     #[error("the configuration has no {0} address for others: set advertise.{0}, or a listen.{0} with a port")]
     NoAddress(&'static str),
     #[error("cannot replace the data directory {}: {source}", path.display())]
@@ -91,6 +98,8 @@ pub struct Plan {
     pub member: Member,
     /// The state with which it continues.
     pub recovered: ClusterState,
+    /// The backup that `from` was read from, because it is newer than the data.
+    pub backup: Option<PathBuf>,
     /// Holds the lock until the data is replaced.
     directory: Stopped,
     data_dir: PathBuf,
@@ -115,6 +124,38 @@ struct Found {
     state: ClusterState,
     /// The damage, if the data could only be salvaged.
     damage: Option<String>,
+    /// The backup that `state` comes from.
+    backup: Option<SnapshotFile>,
+}
+
+/// The newest state that a stopped controller's host has.
+#[derive(Debug)]
+pub struct Surveyed {
+    /// `None` if the data directory has no id yet.
+    pub id: Option<ControllerId>,
+    pub state: ClusterState,
+    /// The backup that `state` was read from, because it is newer than the data.
+    pub backup: Option<PathBuf>,
+}
+
+/// Reads the data, or a newer backup in the folder `backups`.
+fn read_newest(
+    directory: &Stopped,
+    data_dir: &Path,
+    backups: Option<&Path>,
+    accepted: Accepted,
+) -> Result<Found, RecoveryError> {
+    let mut found = read(directory, data_dir, accepted)?;
+    if let Some((assignment, dir)) = found.marker.assignment.zip(backups)
+        && let Some((file, state)) = newest_after(&found.state, assignment, dir)
+    {
+        found.state = state;
+        found.backup = Some(file);
+    }
+    if found.damage.is_some() && found.state.identity.is_none() {
+        return Err(NotRecoverable::NotFounded.into());
+    }
+    Ok(found)
 }
 
 fn read(directory: &Stopped, data_dir: &Path, accepted: Accepted) -> Result<Found, RecoveryError> {
@@ -127,43 +168,50 @@ fn read(directory: &Stopped, data_dir: &Path, accepted: Accepted) -> Result<Foun
             marker,
             state,
             damage: None,
+            backup: None,
         }),
         Err(damage) if accepted.loss && damage.is_damage() => {
             let salvaged = directory.salvage(|remains| salvaged_state(&remains).map(|state| (remains.marker, state)));
             let (marker, state) = salvaged??;
-            if state.identity.is_none() {
-                return Err(NotRecoverable::NotFounded.into());
-            }
             Ok(Found {
                 marker,
                 state,
                 damage: Some(damage.while_salvaging()),
+                backup: None,
             })
         }
         Err(error) => Err(error.into()),
     }
 }
 
-/// Reads the state in a data directory from a temporary copy, and leaves the data unchanged. Its controller must not
-/// run. Also returns that controller's id, or `None` if none is assigned yet.
-/// With [`Accepted::loss`], it returns what a recovery would salvage of a damaged directory.
-pub fn survey(data_dir: &Path, accepted: Accepted) -> Result<(Option<ControllerId>, ClusterState), RecoveryError> {
-    let found = read(&Stopped::at(data_dir)?, data_dir, accepted)?;
-    Ok((found.marker.assignment.map(|assignment| assignment.id), found.state))
+/// Finds the state from which a recovery would continue, and leaves the data unchanged. Its controller must not run.
+/// `backups` is that controller's folder of backups.
+pub fn survey(data_dir: &Path, backups: Option<&Path>, accepted: Accepted) -> Result<Surveyed, RecoveryError> {
+    let found = read_newest(&Stopped::at(data_dir)?, data_dir, backups, accepted)?;
+    Ok(Surveyed {
+        id: found.marker.assignment.map(|assignment| assignment.id),
+        state: found.state,
+        backup: found.backup.map(|file| file.path().to_owned()),
+    })
 }
 
-/// Plans to continue alone with the state that this controller has. All join tokens and invitations are dropped, and
+/// Plans to continue alone with the newest state that this controller has. All join tokens and invitations are dropped, and
 /// new ids follow a gap.
 ///
 /// # Errors
 /// Among others, [`RecoveryError::Answering`] while any other member responds, unless that is `accepted`.
 pub async fn plan_recovery(config: &ControllerConfig, accepted: Accepted) -> Result<Plan, RecoveryError> {
     let directory = Stopped::at(&config.data_dir)?;
+    let backups = config.backup.as_ref().map(|backup| backup.dir.as_path());
     let Found {
         marker,
         state: from,
         damage,
-    } = read(&directory, &config.data_dir, accepted)?;
+        backup,
+    } = read_newest(&directory, &config.data_dir, backups, accepted)?;
+    let kinds = backup.as_ref().map(snapshot::kinds).transpose();
+    let kinds = kinds.map_err(recovery::Error::from)?.unwrap_or_default();
+    let backup = backup.map(|file| file.path().to_owned());
     let Some(assignment) = marker.assignment else {
         return Err(RecoveryError::Blank(config.data_dir.clone()));
     };
@@ -172,6 +220,10 @@ pub async fn plan_recovery(config: &ControllerConfig, accepted: Accepted) -> Res
         .as_ref()
         .and_then(|applied| applied.membership.member(assignment.id))
         .cloned();
+    if let Some(backup) = backup.clone().filter(|_| known.is_none() && from.used_ids.contains(&assignment.id)) {
+        let id = assignment.id;
+        return Err(RecoveryError::RemovedSince { backup, id });
+    }
     let member = member(config, assignment.id, known)?;
     let live = others_that_answer(config, &from, assignment.id).await?;
     if !live.is_empty() && !accepted.answers {
@@ -187,7 +239,8 @@ pub async fn plan_recovery(config: &ControllerConfig, accepted: Accepted) -> Res
         recovered,
         directory,
         data_dir: config.data_dir.clone(),
-        kinds: store::Primaries::default(),
+        backup,
+        kinds,
         damage,
     })
 }
@@ -242,6 +295,7 @@ pub fn plan_restore_of(
         recovered,
         directory,
         data_dir: config.data_dir.clone(),
+        backup: None,
         kinds: snapshot::kinds(file).map_err(recovery::Error::from)?,
         damage: None,
     })

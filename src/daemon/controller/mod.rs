@@ -37,6 +37,7 @@ use pilothouse_console::process::{logging, panics};
 use pilothouse_console::settings::configured::{configured, moved_home};
 use pilothouse_console::settings::moved_home::MovedHome;
 use pilothouse_controller::config::{Bootstrap, ControllerConfig, ControllerFile, Listen};
+use pilothouse_controller::lifecycle::newer_backups;
 use pilothouse_controller::transport::listeners::Listeners;
 use pilothouse_controller::{Attempts, ControllerError, ControllerParts, RunningController};
 use pilothouse_domain::disk_space::{ACCEPTED_FROM_BYTES, LOW_BELOW_BYTES};
@@ -49,6 +50,9 @@ use pilothouse_storage::recovery::Stopped;
 
 /// After a panic, the controller has this long to report the failed task and to stop on its own.
 const PANIC_NAMED_WITHIN: Duration = Duration::from_secs(1);
+/// The hint for older data after a manual setup.
+const OLDER_DATA: &str = "if the disk with its data is not mounted, mount it; otherwise replace this controller, or if no \
+    controller has newer data, run `pilothouse controller recover`, as `pilothouse help recovery` describes";
 /// Output of `controller example-config`.
 pub(crate) const EXAMPLE: &str = include_str!("example-controller.toml");
 
@@ -104,7 +108,7 @@ pub(crate) fn run(asked: &ControllerRun, console: Console) -> Result<ExitStatus,
             if stop.is_cancelled() {
                 return Ok(());
             }
-            let running = start(&config).await.map_err(Failure::of)?;
+            let running = start(&config).await.map_err(|why| not_started(why, home.as_ref()))?;
             if let Some(condition) = condition {
                 running.events().raise(condition);
             }
@@ -137,6 +141,15 @@ pub(crate) fn run(asked: &ControllerRun, console: Console) -> Result<ExitStatus,
 async fn start(config: &ControllerConfig) -> Result<RunningController, ControllerError> {
     let listeners = Listeners::bind(config).await?;
     RunningController::start(config, listeners, ControllerParts::default()).await
+}
+
+fn not_started(why: ControllerError, home: Option<&Home>) -> Failure {
+    match why {
+        ControllerError::OlderData(_) => {
+            Failure::of(why).hint(home.map_or_else(|| OLDER_DATA.to_owned(), Home::remedies_for_older_data))
+        }
+        why => Failure::of(why),
+    }
 }
 
 async fn still_running_after_panic(panicked: CancellationToken) {
@@ -291,9 +304,9 @@ fn confinement(data_dir: &Path) -> &'static str {
 /// it, if one does.
 fn describe_directory(config: &ControllerConfig) -> (Result<String, String>, Option<u32>) {
     match inspect_directory(config) {
-        Err(OpenError::Locked {
+        Err(ControllerError::Directory(OpenError::Locked {
             holder: Some(holder), ..
-        }) => {
+        })) => {
             let process = holder.strip_prefix("process ").and_then(|id| id.parse().ok());
             (
                 Ok(format!(
@@ -307,7 +320,7 @@ fn describe_directory(config: &ControllerConfig) -> (Result<String, String>, Opt
     }
 }
 
-fn inspect_directory(config: &ControllerConfig) -> Result<String, OpenError> {
+fn inspect_directory(config: &ControllerConfig) -> Result<String, ControllerError> {
     let path = config.data_dir.display();
     let directory = Stopped::at(&config.data_dir)?;
     directory.check_writable()?;
@@ -318,7 +331,8 @@ fn inspect_directory(config: &ControllerConfig) -> Result<String, OpenError> {
         Bootstrap::Found { id, .. } => Some(*id),
         Bootstrap::Join => None,
     };
-    let Some(assignment) = directory.read(|copy| copy.marker().assignment)? else {
+    let assignment = directory.read(|copy| newer_backups::compare(config, copy).map(|()| copy.marker().assignment))??;
+    let Some(assignment) = assignment else {
         return Ok(format!("{path} belongs to no cluster yet"));
     };
     if let Some(expected) = id
@@ -328,7 +342,8 @@ fn inspect_directory(config: &ControllerConfig) -> Result<String, OpenError> {
             path: config.data_dir.clone(),
             held: assignment.id,
             expected,
-        });
+        }
+        .into());
     }
     Ok(format!(
         "{path} belongs to controller {} of cluster {}",

@@ -1,7 +1,7 @@
 //! `controller recover` and `controller restore`: make this stopped controller the only member of its cluster after a
 //! disaster, and print how to add the others.
 //!
-//! A recovery starts from the controller's own data, and a restore from a snapshot. Both first compute a `Plan`, which
+//! A recovery starts from the controller's own data or backups, and a restore from a snapshot. Both first compute a `Plan`, which
 //! changes nothing: `plan.from` is the old state, and `plan.recovered` the new one. Carrying the plan out raises the
 //! epoch, so that routers count the new lists as newer than all earlier ones.
 //!
@@ -10,6 +10,7 @@
 use std::path::{Path, PathBuf};
 
 use crate::arguments::{ControllerFlags, ControllerRecover, ControllerRestore};
+use pilothouse_console::host::homes;
 use pilothouse_console::output::confirm::confirm;
 use pilothouse_console::output::console::Console;
 use pilothouse_console::output::exit::ExitStatus;
@@ -34,8 +35,16 @@ pub(crate) async fn recover(asked: ControllerRecover, console: Console) -> Resul
     if !asked.survey.is_empty() {
         let mut found = Vec::new();
         for named in &asked.survey {
-            let (id, state) = survey(&data_in(named), accepted).map_err(Failure::of)?;
-            found.push((named.as_path(), id, state));
+            let data_dir = data_in(named);
+            let surveyed = survey(&data_dir, backups_beside(&data_dir).as_deref(), accepted).map_err(Failure::of)?;
+            if let Some(backup) = &surveyed.backup {
+                console.note(&format!(
+                    "the row of {} shows the backup {}, which is newer than the data",
+                    named.display(),
+                    backup.display()
+                ));
+            }
+            found.push((named.as_path(), surveyed.id, surveyed.state));
         }
         console.data(&snapshots::survey(found, console.style()))?;
         console
@@ -49,7 +58,16 @@ pub(crate) async fn recover(asked: ControllerRecover, console: Console) -> Resul
             "{damage}\nall writes after the log index below are lost, even acknowledged ones"
         ));
     }
-    let source = plan.damage().map_or("this data", |_| "the salvaged log");
+    let source = match &plan.backup {
+        Some(backup) => {
+            let path = backup.display();
+            console.note(&format!(
+                "the backup {path} is newer than the data, so the recovery takes it"
+            ));
+            "that backup"
+        }
+        None => plan.damage().map_or("this data", |_| "the salvaged log"),
+    };
     console.note(&to_repeat(&plan, source));
     carry_out(plan, &config.tls, asked.yes, console).await
 }
@@ -60,6 +78,14 @@ fn data_in(dir: &Path) -> PathBuf {
     let data = dir.join("data");
     let is_home = data.is_dir() && !dir.join("log").exists();
     if is_home { data } else { dir.to_owned() }
+}
+
+/// The folder of backups of the home that holds this data directory; `None` if there is no such home.
+fn backups_beside(data_dir: &Path) -> Option<PathBuf> {
+    let home = std::path::absolute(data_dir).ok()?.parent()?.to_owned();
+    let file = homes::config_in(&home, homes::CONTROLLER);
+    let config = configured::<ControllerFile>(Some(file), Vec::new()).ok()?;
+    Some(config.backup?.dir)
 }
 
 fn refused(why: RecoveryError) -> Failure {
@@ -82,7 +108,7 @@ fn to_repeat(plan: &Plan, source: &str) -> String {
          create new tokens, because all join tokens are dropped ({})\n  \
          give new controllers ids from {next} on, because routers reject the id of a removed controller",
         snapshots::age(&plan.from),
-        counted(plan.from.tokens.len(), "token"),
+        counted(plan.from.unrevoked_token_count(), "token"),
     );
     // The old state does not know this id, but a lost change may have used it, because a higher id is in use.
     let may_have_been_used = !plan.from.used_ids.contains(&id) && id.get() + 1 < next.get();

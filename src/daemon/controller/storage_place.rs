@@ -22,7 +22,7 @@ pub(super) fn require_volume(home: &Path) -> Result<(), Failure> {
     };
     let data = home.join("data");
     let existing = data.ancestors().find_map(|ancestor| ancestor.canonicalize().ok());
-    if existing.is_none_or(|existing| is_below_a_mount(&existing, &String::from_utf8_lossy(&mounts))) {
+    if existing.is_none_or(|existing| is_on_a_volume(&existing, &String::from_utf8_lossy(&mounts))) {
         return Ok(());
     }
     let target = if home.starts_with(&volume) { &volume } else { home };
@@ -37,9 +37,22 @@ pub(super) fn require_volume(home: &Path) -> Result<(), Failure> {
     )))
 }
 
-fn is_below_a_mount(path: &Path, mountinfo: &str) -> bool {
-    let mut points = mountinfo.lines().filter_map(|line| line.split(' ').nth(4));
-    points.any(|point| point != "/" && path.starts_with(point.replace("\\040", " ")))
+/// Whether the innermost mount that holds `path` outlasts the container.
+fn is_on_a_volume(path: &Path, mountinfo: &str) -> bool {
+    let holders = mountinfo
+        .lines()
+        .filter_map(mount)
+        .filter(|(point, _)| path.starts_with(point));
+    // Among equal mount points this takes the last, which hides the others.
+    let innermost = holders.max_by_key(|(point, _)| point.len());
+    innermost.is_some_and(|(point, kind)| point != "/" && !["tmpfs", "ramfs"].contains(&kind))
+}
+
+/// The mount point in a line of `mountinfo`, and the type of its file system.
+fn mount(line: &str) -> Option<(String, &str)> {
+    let (place, source) = line.split_once(" - ")?;
+    let point = place.split(' ').nth(4)?.replace("\\040", " ");
+    Some((point, source.split(' ').next()?))
 }
 
 #[cfg(test)]
@@ -47,17 +60,20 @@ mod tests {
     use super::*;
 
     #[test]
-    fn only_a_mount_other_than_the_root_is_a_volume() {
-        let mounts =
-            "1 0 0:1 / / rw - overlay o rw\n2 1 8:1 /v /data rw - ext4 d rw\n3 1 8:1 /w /my\\040disk rw - ext4 d rw";
+    fn neither_the_root_nor_a_mount_in_memory_is_a_volume() {
+        let mounts = "1 0 0:1 / / rw - overlay o rw\n2 1 8:1 /v /data rw - ext4 d rw\n3 1 8:1 /w /my\\040disk rw - ext4 d rw\n\
+             4 1 0:2 / /tmp rw - tmpfs t rw\n5 2 0:3 / /data/cache rw - tmpfs t rw\n6 4 8:1 /x /tmp/disk rw - ext4 d rw";
         for (path, expected) in [
             ("/data", true),
             ("/data/pilothouse", true),
             ("/my disk/a", true),
+            ("/tmp/disk/a", true),
+            ("/tmp/a", false),
+            ("/data/cache/a", false),
             ("/database", false),
             ("/var/lib", false),
         ] {
-            assert_eq!(is_below_a_mount(Path::new(path), mounts), expected, "{path}");
+            assert_eq!(is_on_a_volume(Path::new(path), mounts), expected, "{path}");
         }
     }
 }

@@ -344,13 +344,16 @@ def test_container_needs_a_volume(network):
 
     assert outcome("bare") == "--volume" and not os.listdir("image/data")
     assert outcome("named", "--home=/data/mine") == "founded"
+    sh("mount -t tmpfs tmpfs image/data")
+    assert outcome("in-memory") == "--volume"
     sh("mkdir volume && mount --bind volume image/data")
     assert outcome("mounted") == "founded"
 
 
 def test_purge_keeps_only_the_backups():
-    kept = ["backups/a.snapshot", "controller/backups/b.snapshot"]
+    kept = ["backups/a.snapshot", "backups/production/d.snapshot", "controller/backups/b.snapshot"]
     gone = ["controller/tls/key.pem", "controller/data/snapshots/c.snapshot", "backups/controller.toml", "backups/tls/key.pem"]
+    gone += ["backups/data/snapshots/e.snapshot", "backups/data/log/db"]
     for name in kept + gone:
         sh(f"install -D /dev/null root/var/lib/pilothouse/{name}")
     script = re.sub("(/etc|/var/lib|/run)/", r"root\1/", (ROOT / "docker/packages/debian/postrm").read_text())

@@ -113,7 +113,7 @@ SHAPES = [one, three, grown, replaced]
 TABLE = [
     (wipe_data, "first", [], join_again),
     (wipe_data, "last", [], join_again),
-    (wipe_data, "all", [one, three], restore),
+    (wipe_data, "all", [], restore),
     (wipe_home, "first", [], join_again),
     (wipe_home, "in_turn", [], restore),
     (wipe_home, "all", [one, three, grown], restore),
@@ -129,7 +129,7 @@ TABLE = [
     (init_again, "all", [], start_the_former),
 ]
 # The other rows are long tests.
-USUAL_ROWS = ["grown-wipe_data-first", "three-other_user-in_turn", "three-wipe_data-all"]
+USUAL_ROWS = ["grown-wipe_data-first", "three-other_user-in_turn", "three-wipe_data-all", "three-wipe_home-all"]
 
 
 def rows():
@@ -309,7 +309,7 @@ def test_home_of_the_last_release_gains_the_record(network):
     fleet.stop(1, 2, 3)
     shutil.rmtree(fleet.home(1) / "data")
     fleet.start(1, "pilothouse controller run")
-    fleet.await_log(1, "gained members since its founding")
+    fleet.await_log(1, "has been a member of a cluster")
 
 
 def give_address(fleet, number, new):

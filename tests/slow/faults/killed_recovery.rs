@@ -66,7 +66,7 @@ fn members_in(host: &Path) -> Vec<(String, usize)> {
     let inside = |folder: PathBuf| std::fs::read_dir(folder).unwrap().map(|entry| entry.unwrap().path());
     let directories = inside(host.to_owned()).chain(inside(host.join("data")).filter(|path| path.is_dir()));
     let whole = directories.filter_map(|path| {
-        let (_, state) = survey(&path, Default::default()).ok()?;
+        let state = survey(&path, None, Default::default()).ok()?.state;
         let name = path.file_name().unwrap().to_str().unwrap().to_owned();
         Some((name, state.membership?.membership.members().count()))
     });

@@ -103,7 +103,9 @@ async fn the_only_copy_is_salvaged_up_to_its_damage() {
     run(&accepting, &[])
         .await
         .is(0, ")\nall writes after the log index below are lost");
-    let (_, state) = pilothouse_controller::lifecycle::recovering::survey(&data, Default::default()).unwrap();
+    let state = pilothouse_controller::lifecycle::recovering::survey(&data, None, Default::default())
+        .unwrap()
+        .state;
     assert_eq!(state.banned, ["kept".parse().unwrap()].into());
 }
 
@@ -128,7 +130,9 @@ async fn a_store_that_does_not_open_after_an_orderly_stop_costs_nothing() {
         text(&config),
     ];
     run(&recover, &[]).await.is(0, "continues alone");
-    let (_, state) = pilothouse_controller::lifecycle::recovering::survey(&data, Default::default()).unwrap();
+    let state = pilothouse_controller::lifecycle::recovering::survey(&data, None, Default::default())
+        .unwrap()
+        .state;
     assert_eq!(state.banned, ["kept".parse().unwrap()].into());
 }
 

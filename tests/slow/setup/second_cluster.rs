@@ -3,7 +3,10 @@
 
 use std::fs;
 
-use super::Site;
+use nix::sys::signal::Signal;
+
+use super::{SOON, Site, eventually, expect};
+use pilothouse_raft::recovery::state_in;
 use support::process::Process;
 
 const RESTART: &str = "controller run --home home-1";
@@ -36,11 +39,11 @@ impl Site {
 async fn home_of_a_grown_cluster_never_founds_again_but_can_be_recovered() {
     let (site, mut founder) = Site::running().await;
     let mut second = site.grow().await;
-    site.logs("home-1/history.toml", "grown").await;
+    site.logs("home-1/history.toml", "founded").await;
     founder.kill().await;
     second.kill().await;
     fs::rename(site.at("home-1/data"), site.at("unmounted")).unwrap();
-    site.run(RESTART).await.is(1, "gained members since its founding");
+    site.run(RESTART).await.is(1, "has been a member of a cluster");
     site.run("controller check --home home-1").await.is(1, "must not found");
     fs::write(site.at("home-1/history.toml"), "").unwrap();
     site.run(RESTART).await.is(1, "history.toml cannot be read");
@@ -51,7 +54,7 @@ async fn home_of_a_grown_cluster_never_founds_again_but_can_be_recovered() {
         .is(0, "continues alone");
     let _founder = site.controller(1);
     site.has_voters(&[1]).await;
-    site.logs("home-1/history.toml", "grown").await;
+    site.logs("home-1/history.toml", "founded").await;
 }
 
 #[tokio::test]
@@ -77,10 +80,39 @@ async fn older_data_starts_only_after_a_recovery() {
 }
 
 #[tokio::test]
+async fn data_from_before_the_newest_backup_is_refused_and_recovered() {
+    let (site, mut founder) = Site::running().await;
+    founder.signal(Signal::SIGSTOP);
+    let mut copying = std::process::Command::new("cp");
+    copying.arg("-a").arg(site.at("home-1/data")).arg(site.at("nightly"));
+    assert!(copying.status().unwrap().success());
+    founder.signal(Signal::SIGCONT);
+    site.run("routers ban thief").await.is(0, "");
+    eventually("a backup with the ban", SOON, || async {
+        let files = fs::read_dir(site.at("home-1/backups")).unwrap().flatten();
+        let mut states = files.filter_map(|file| state_in(&file.path()).ok());
+        expect(states.any(|(_, state)| !state.banned.is_empty()), String::new)
+    })
+    .await;
+    founder.kill().await;
+    site.run("controller check --home home-1").await.is(0, "");
+    site.wipe("home-1/data");
+    fs::rename(site.at("nightly"), site.at("home-1/data")).unwrap();
+    site.run("controller check --home home-1").await.is(1, "older copy");
+    site.run(RESTART).await.is(1, "controller recover");
+    site.run("controller recover --yes --home home-1")
+        .await
+        .is(0, "home-1/backups/");
+    let _founder = site.controller(1);
+    site.has_voters(&[1]).await;
+    site.shows("routers list --state banned", "thief").await;
+}
+
+#[tokio::test]
 async fn record_does_not_block_a_restore_into_its_home() {
     let (site, mut founder) = Site::running().await;
     site.grow().await.kill().await;
-    site.logs("home-1/history.toml", "grown").await;
+    site.logs("home-1/history.toml", "founded").await;
     site.run("snapshot save backup").await.is(0, "");
     founder.kill().await;
     site.wipe("home-1/data");
@@ -103,6 +135,9 @@ async fn unwritable_record_only_warns_and_a_calling_member_still_counts() {
     site.logs("home-1/history.toml", "\"founded\"").await;
     fs::remove_file(site.at("home-1/history.toml")).unwrap();
     fs::create_dir(site.at("home-1/history.toml")).unwrap();
+    founder.kill().await;
+    let mut founder = site.controller(1);
+    site.has_voters(&[1]).await;
     let _second = site.grow().await;
     site.logs("1.log", "could found a second cluster").await;
     site.has_voters(&[1]).await;
@@ -154,6 +189,7 @@ async fn routers_join_only_the_cluster_that_accepted_their_token() {
         .is(0, "");
     first.kill().await;
     site.wipe("home-1/data");
+    fs::remove_file(site.at("home-1/history.toml")).unwrap();
     let mut blank = site.controller(1);
     site.shows("check", "was started without its data").await;
     blank.kill().await;

@@ -26,11 +26,11 @@ impl Home {
         )
     }
 
-    pub(super) fn remedies_for_older_data(&self) -> String {
+    pub(crate) fn remedies_for_older_data(&self) -> String {
         format!(
             "if the disk with its data is not mounted, mount it\n\
              if the newer data is lost and the cluster has a leader, let this host join as a new controller:\n  {}\n\
-             if no controller has newer data, go on with this copy and lose the later changes: run `pilothouse \
+             if no controller has newer data, go on with the newest data or backup of this host: run `pilothouse \
              controller recover --home {}`, as `pilothouse help recovery` describes",
             self.steps_to_join().join("\n  "),
             shell_word(self.path.display())

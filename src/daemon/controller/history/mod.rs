@@ -5,7 +5,7 @@
 //! on without it.
 //!
 //! So a home that was made from an invitation keeps a *history*, the file `history.toml`. The history has the `Stage`
-//! that the cluster has reached, and some stages bar a founder from starting without data. It also lists the
+//! that the home has reached, and bars a former member from starting without data. It also lists the
 //! invitations that have restored a snapshot here. It does not block a recovery or a new invitation.
 //!
 //! `controller run` calls `check_and_record_first_start` while it unpacks a founder's invitation,
@@ -200,7 +200,7 @@ impl Home {
 
     /// Records that this invitation is used up. The error says what could not be written.
     pub(super) async fn record_restore(&self) -> Result<(), String> {
-        let mut history = self.history(Stage::Grown);
+        let mut history = self.history(Stage::Founded);
         history.restores.push(self.id.get());
         self.save_history(history, "its invitation could restore the snapshot again")
             .await
@@ -223,7 +223,7 @@ impl Home {
         }
         // The history may lag behind: the cluster grew under an older build, or the file could not be written.
         if let Some(call) = self.call_to_a_sole_founder().await {
-            self.save_or_warn(Stage::Grown).await;
+            self.save_or_warn(Stage::Founded).await;
             return Err(self.refusal(&format!("its cluster already exists: {call}"), MOVED_DATA));
         }
         if history.is_none_or(|history| history.stage != Stage::Unpacked) {
@@ -253,7 +253,7 @@ impl Home {
         let mut previous = None;
         let mut is_saved = true;
         loop {
-            if let Some(stage) = self.stage_of(&node, is_removed()) {
+            if let Some(stage) = stage_of(&node, is_removed()) {
                 // A new stage is saved, with a warning if that fails. Later rounds retry a failed save silently.
                 if previous != Some(stage) {
                     previous = Some(stage);
@@ -267,26 +267,6 @@ impl Home {
             }
             _ = tokio::time::timeout(COMPARISON_INTERVAL, lists.changed()).await;
         }
-    }
-
-    /// The stage that the controller's state shows; `None` while that state has no members yet.
-    fn stage_of(&self, node: &Node, is_removed: bool) -> Option<Stage> {
-        // These are the ids of all present and former members.
-        let mut used_ids = node.read(|state| state.used_ids.clone());
-        if is_removed {
-            return Some(Stage::Removed);
-        }
-        if used_ids.is_empty() {
-            return None;
-        }
-        for founder in self.founders() {
-            used_ids.remove(&founder.id);
-        }
-        Some(if used_ids.is_empty() {
-            Stage::Founded
-        } else {
-            Stage::Grown
-        })
     }
 
     /// The configured founders, including this controller; empty for a controller that joins.
@@ -401,10 +381,18 @@ pub(crate) fn record_reset(home: &Path, owner: Option<&Principal>) -> std::io::R
             restores: Vec::new(),
             last_start: None,
         },
-        // Any other record bars the invitation already, or belongs to a cluster that was never formed.
+        // Any other record has a hint of its own, or belongs to a cluster that was never formed.
         _ => return Ok(()),
     };
     history.save(home)
+}
+
+/// The stage that the controller's state shows; `None` while that state has no members yet.
+fn stage_of(node: &Node, is_removed: bool) -> Option<Stage> {
+    if is_removed {
+        return Some(Stage::Removed);
+    }
+    node.read(|state| !state.used_ids.is_empty()).then_some(Stage::Founded)
 }
 
 fn fingerprint(anchors: &Path) -> String {

@@ -27,10 +27,9 @@ const RESTORES_MAX: usize = 64;
 pub(super) enum Stage {
     /// The home was made from a founder's invitation, and has not been in a cluster yet.
     Unpacked,
-    /// Its cluster has had no other members than its founders.
+    /// The home has been in a cluster. Up to version 0.13, a cluster that had gained members had its own name.
+    #[serde(alias = "grown")]
     Founded,
-    /// Its cluster has had other members, or was recovered.
-    Grown,
     /// The controller was removed from its cluster.
     Removed,
     /// The cluster of its invitation was already running without this home.
@@ -40,11 +39,11 @@ pub(super) enum Stage {
 }
 
 impl Stage {
-    /// Why the cluster may live on without this home's data; `None` if the founders may start over.
+    /// Why the cluster may live on without this home's data; `None` if the home has never been in a cluster.
     pub(super) const fn bar(self) -> Option<&'static str> {
         match self {
-            Self::Unpacked | Self::Founded => None,
-            Self::Grown => Some("its cluster has gained members since its founding, or was recovered"),
+            Self::Unpacked => None,
+            Self::Founded => Some("it has been a member of a cluster"),
             Self::Removed => Some("it was removed from its cluster"),
             Self::Preceded => Some("an earlier start has found that its cluster already exists"),
             Self::Reset => Some("it was a member of a cluster until `controller reset` moved its files aside"),
@@ -121,7 +120,7 @@ impl History {
     fn added_to(&self, saved: &Self) -> Self {
         let mut merged = self.clone();
         if self.trust_domain == saved.trust_domain {
-            // A controller that replays its log passes through earlier stages, which must not lift a bar.
+            // Unpacking an invitation again must not lift a bar.
             if self.stage.bar().is_none() && saved.stage.bar().is_some() {
                 merged.controller = saved.controller;
                 merged.stage = saved.stage;
@@ -180,7 +179,6 @@ mod tests {
         for (stage, name) in [
             (Stage::Unpacked, "unpacked"),
             (Stage::Founded, "founded"),
-            (Stage::Grown, "grown"),
             (Stage::Removed, "removed"),
             (Stage::Preceded, "preceded"),
             (Stage::Reset, "reset"),
@@ -190,6 +188,9 @@ mod tests {
             std::fs::write(home.path().join("history.toml"), golden + "later = 1\n").unwrap();
             assert_eq!(History::read(home.path()).unwrap(), Some(history("example.org", stage)));
         }
+        let grown = "trust_domain = \"a\"\ncontroller = 1\nstage = \"grown\"\n";
+        std::fs::write(home.path().join("history.toml"), grown).unwrap();
+        assert_eq!(History::read(home.path()).unwrap(), Some(history("a", Stage::Founded)));
     }
 
     #[test]
@@ -214,7 +215,7 @@ mod tests {
     fn first_authority_and_the_newest_restores_stay() {
         let home = tempfile::tempdir().unwrap();
         for id in 0..=RESTORES_MAX as u64 {
-            let mut restored = history("a", Stage::Grown);
+            let mut restored = history("a", Stage::Founded);
             restored.authority = format!("ca-{id}");
             restored.restores = vec![u64::from(u32::MAX) - id];
             restored.save(home.path()).unwrap();
@@ -235,8 +236,7 @@ mod tests {
         for (trust_domain, stage, kept) in [
             ("a", Stage::Unpacked, Stage::Unpacked),
             ("a", Stage::Founded, Stage::Founded),
-            ("a", Stage::Grown, Stage::Grown),
-            ("a", Stage::Founded, Stage::Grown),
+            ("a", Stage::Unpacked, Stage::Founded),
             ("a", Stage::Removed, Stage::Removed),
             ("a", Stage::Unpacked, Stage::Removed),
             ("b", Stage::Unpacked, Stage::Unpacked),

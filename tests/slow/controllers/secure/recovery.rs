@@ -3,7 +3,7 @@
 
 use std::path::Path;
 
-use pilothouse_controller::lifecycle::recovering::{RecoveryError, plan_recovery, plan_restore, survey};
+use pilothouse_controller::lifecycle::recovering::{RecoveryError, Surveyed, plan_recovery, plan_restore, survey};
 use pilothouse_domain::endorsement::Rank;
 use pilothouse_ops::events::Kind;
 use pilothouse_proto::admin::change_request::Change;
@@ -57,7 +57,7 @@ async fn routers_follow_the_survivor_of_a_lost_majority() {
     );
     cluster.stop_and_unlock(0).await;
     cluster.stop_and_unlock(1).await;
-    let (id, state) = survey(cluster.data_dir(2), Default::default()).unwrap();
+    let Surveyed { id, state, .. } = survey(cluster.data_dir(2), None, Default::default()).unwrap();
     assert_eq!((id.map(|id| id.get()), state.routers.len()), (Some(3), 1));
 
     let recovered = plan_recovery(cluster.config(2), Default::default())
@@ -69,7 +69,7 @@ async fn routers_follow_the_survivor_of_a_lost_majority() {
     assert!(
         recovered
             .kept
-            .is_some_and(|kept| survey(&kept, Default::default()).is_ok()),
+            .is_some_and(|kept| survey(&kept, None, Default::default()).is_ok()),
         "the old data is kept"
     );
     cluster.restart(2).await;
