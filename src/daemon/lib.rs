@@ -22,7 +22,8 @@ pub mod config;
 pub mod controller;
 #[cfg(test)]
 mod example_tests;
-pub(crate) mod first_start;
+pub(crate) mod external_files;
+mod first_start;
 mod fleet_file;
 pub mod health;
 mod host_checks;

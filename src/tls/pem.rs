@@ -2,7 +2,7 @@
 //! rustls silently skips a section that does not start at the beginning of a line, so the text is tidied first.
 
 use rustls::pki_types::CertificateDer;
-use rustls::pki_types::pem::PemObject;
+use rustls::pki_types::pem::{Error, PemObject};
 use zeroize::Zeroizing;
 
 /// Most certificates between a leaf and its trust anchor. Two are enough in practice.
@@ -30,7 +30,7 @@ pub(crate) fn tidy(text: &str) -> Zeroizing<String> {
 pub(crate) fn certificates(text: &str) -> Result<Vec<CertificateDer<'static>>, String> {
     let text = tidy(text);
     let read: Result<Vec<_>, _> = CertificateDer::pem_slice_iter(text.as_bytes()).collect();
-    let read = read.map_err(|why| why.to_string())?;
+    let read = read.map_err(describe)?;
     let marked = count_marks(&text, "BEGIN ").max(count_marks(&text, "END "));
     if marked > read.len() {
         return Err(format!(
@@ -39,6 +39,17 @@ pub(crate) fn certificates(text: &str) -> Result<Vec<CertificateDer<'static>>, S
         ));
     }
     Ok(read)
+}
+
+/// The library prints the whole line of these two errors, as numbers.
+fn describe(why: Error) -> String {
+    match why {
+        Error::MissingSectionEnd { .. } | Error::IllegalSectionStart { .. } => {
+            "BEGIN and END must each be on a line of their own: is it cut off, or has it lost its line breaks?"
+                .to_owned()
+        }
+        why => why.to_string(),
+    }
 }
 
 /// Counts the lines that begin or end a certificate, as `word` says.
@@ -71,6 +82,14 @@ mod tests {
             &ONE[..30],
         ] {
             assert!(count(format!("{ONE}\n{lost}\n{ONE}")).is_err(), "{lost}");
+        }
+    }
+
+    #[test]
+    fn certificate_without_line_breaks_gets_a_readable_error() {
+        for separator in [" ", "\\n"] {
+            let message = certificates(&ONE.replace('\n', separator)).unwrap_err();
+            assert!(message.ends_with("line breaks?"), "{message}");
         }
     }
 }

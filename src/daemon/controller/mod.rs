@@ -25,7 +25,7 @@ use self::history::Home;
 use super::arguments::ControllerRun;
 use super::change::listening::{Reloadable, Sources};
 use super::process;
-use crate::host_checks;
+use crate::{external_files, host_checks};
 use pilothouse_balancer_rules::checks::CheckOutcome;
 use pilothouse_console::config_layers::FlagValue;
 use pilothouse_console::host::homes;
@@ -187,6 +187,10 @@ pub async fn check(file: Option<PathBuf>, flags: Vec<FlagValue>) -> Result<Findi
     .flatten();
     let named: Vec<_> = advertised.chain(founders.iter().map(|member| &member.peer)).collect();
     host_checks::host(&mut findings, &config.tls, &config.data_dir, &named).await;
+    external_files::of_alerts(&mut findings, &config.alerts).await;
+    if let Some(ca) = config.traces.as_ref().and_then(|traces| traces.ca.as_deref()) {
+        external_files::ca(&mut findings, "traces.ca", ca);
+    }
     let mut running_pid = None;
     if config.data_dir.exists() {
         let (finding, holder) = describe_directory(&config);
@@ -331,7 +335,8 @@ fn inspect_directory(config: &ControllerConfig) -> Result<String, ControllerErro
         Bootstrap::Found { id, .. } => Some(*id),
         Bootstrap::Join => None,
     };
-    let assignment = directory.read(|copy| newer_backups::compare(config, copy).map(|()| copy.marker().assignment))??;
+    let assignment =
+        directory.read(|copy| newer_backups::compare(config, copy).map(|()| copy.marker().assignment))??;
     let Some(assignment) = assignment else {
         return Ok(format!("{path} belongs to no cluster yet"));
     };

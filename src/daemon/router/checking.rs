@@ -54,6 +54,7 @@ pub async fn check(file: Option<PathBuf>, flags: Vec<FlagValue>) -> Result<Findi
     let config = configured::<RouterFile>(file.clone(), flags.clone())?;
     logging::parse(&config.log.level)?;
     let mut findings = check_host(&config).await;
+    crate::external_files::of_alerts(&mut findings, &config.alerts).await;
     if let Some(moved) = moved_home::<RouterFile>(file, flags) {
         moved.add_to(&mut findings);
     }

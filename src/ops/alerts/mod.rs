@@ -38,7 +38,7 @@ pub use metrics::AlertMetrics;
 pub use outbox::{ALERTS_PER_POST_MAX, ALERTS_WAITING_MAX, FIRING_MIN, RESEND_INTERVAL};
 pub use remote_alerts::{AlertSource, RemoteAlerts, remote_alerts};
 pub use remote_conditions::{AWAY_MAX, RouterLocation};
-pub use webhook::{ANSWER_BYTES_MAX, Dial, POST_TIMEOUT};
+pub use webhook::{ANSWER_BYTES_MAX, Dial, POST_TIMEOUT, check_authorization};
 
 use alert::alert;
 use groups::Bursts;

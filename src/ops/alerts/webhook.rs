@@ -135,6 +135,11 @@ impl Webhook {
     }
 }
 
+/// Reads a file of credentials as a post does.
+pub async fn check_authorization(path: PathBuf) -> Result<(), String> {
+    authorization(path).await.map(drop).map_err(|why| why.to_string())
+}
+
 /// Reads the header value each time, because the file may be replaced.
 async fn authorization(path: PathBuf) -> Result<HeaderValue, PostError> {
     let failed = |why: String| PostError::Authorization {

@@ -68,7 +68,7 @@ pub fn read_certificates(path: &Path) -> Result<String, FileError> {
     if bytes.len() as u64 > FILE_BYTES_MAX {
         return Err(FileError::TooLarge(path.to_owned()));
     }
-    text::decode(&bytes).map_err(failed("read", path))
+    Ok(text::decode_lossy(&bytes))
 }
 
 pub fn read_key(path: &Path) -> Result<PrivateKey, FileError> {

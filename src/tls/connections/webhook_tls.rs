@@ -84,6 +84,11 @@ pub(crate) fn describe(error: &io::Error) -> String {
     }
 }
 
+/// Reads a CA bundle as [`dial`] does.
+pub fn check_ca(ca: &Path) -> Result<(), CredentialsError> {
+    public_roots(ca).map(drop)
+}
+
 fn client_config(ca: &Path) -> io::Result<Arc<ClientConfig>> {
     let roots = public_roots(ca).map_err(|why| io::Error::other(why.to_string()))?;
     let provider = crate::provider::ring();

@@ -17,6 +17,11 @@ pub fn decode(bytes: &[u8]) -> io::Result<String> {
     Err(io::Error::new(io::ErrorKind::InvalidData, message))
 }
 
+/// Like [`decode`], but replaces malformed bytes. It is for PEM, whose parser skips comments and checks the rest.
+pub fn decode_lossy(bytes: &[u8]) -> String {
+    encoding_rs::UTF_8.decode(bytes).0.into_owned()
+}
+
 /// Reads `source` to its end, and decodes it as [`decode`] does.
 pub fn read(mut source: impl Read) -> io::Result<String> {
     let mut bytes = Vec::new();

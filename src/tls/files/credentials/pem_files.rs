@@ -68,10 +68,7 @@ fn read_up_to(path: &Path, bytes_max: u64) -> Result<String, CredentialsError> {
     // The file may hold a key.
     let mut bytes = zeroize::Zeroizing::new(Vec::new());
     file.read_to_end(&mut bytes).map_err(failed)?;
-    text::decode(&bytes).map_err(|why| CredentialsError::Content {
-        path: path.to_path_buf(),
-        reason: format!("is not text, but PEM is needed ({why})"),
-    })
+    Ok(text::decode_lossy(&bytes))
 }
 
 /// Reads a key file without parsing it. Fails if other users have access to the file.
