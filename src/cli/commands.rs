@@ -3,15 +3,18 @@
 use std::path::PathBuf;
 
 use super::arguments::Command;
-use crate::cluster::arguments::ClusterCommand;
-use crate::cluster::{self, admins, status};
+use crate::cluster::arguments::{AdminsCommand, ClusterCommand, ClusterServices, ServicesCommand};
+use crate::cluster::{self, admins, lost_bans, status};
 use crate::diagnose::{self, check, debug};
 use crate::help::{self, man};
 use crate::pki::arguments::PkiCommand;
+use crate::routers::arguments::RoutersCommand;
+use crate::routers::token::arguments::TokenCommand;
 use crate::routers::{self, token};
 use crate::{events, pki, snapshot};
 use pilothouse_console::authority_dir::in_use::authority_for;
 use pilothouse_console::dashboard;
+use pilothouse_console::flags::Reach;
 use pilothouse_console::output::console::Console;
 use pilothouse_console::output::exit::ExitStatus;
 use pilothouse_console::output::failure::Failure;
@@ -40,7 +43,29 @@ pub(crate) fn choose_authority(command: &mut Command) -> Result<(), Failure> {
     Ok(())
 }
 
+/// The way to the cluster, if the command is one with which an operator rebuilds it after a recovery.
+fn reach_of_a_change(command: &Command) -> Option<&Reach> {
+    match command {
+        Command::Cluster(ClusterCommand::Invite(asked)) => Some(&asked.reach),
+        Command::Cluster(ClusterCommand::Add { change, .. } | ClusterCommand::Promote { change, .. }) => {
+            (!change.dry_run).then_some(&change.reach)
+        }
+        Command::Cluster(ClusterCommand::Services(ClusterServices {
+            command: Some(ServicesCommand::Set(asked)),
+            ..
+        })) => (!asked.flags.dry_run).then_some(&asked.flags.reach),
+        // With `--standing`, a failure must not end the command.
+        Command::Token(TokenCommand::Create(asked)) => (!asked.standing).then_some(&asked.reach),
+        Command::Admins(AdminsCommand::Ban { reach, .. }) => Some(reach),
+        Command::Routers(RoutersCommand::Ban { targets, reach }) => (!targets.dry_run).then_some(reach),
+        _ => None,
+    }
+}
+
 pub(crate) fn execute(command: Command, console: Console) -> Result<ExitStatus, Failure> {
+    if let Some(reach) = reach_of_a_change(&command) {
+        wait_for(async { lost_bans::repeat(reach, console).await.map(|()| ExitStatus::Done) })?;
+    }
     match command {
         Command::Status(asked) => wait_for(diagnose::status::of_host(asked, console)),
         Command::Members(reach) => wait_for(status::show_members(&reach, console)),

@@ -4,6 +4,7 @@ pub(crate) mod admins;
 pub(crate) mod arguments;
 mod draining;
 mod leaving;
+pub(crate) mod lost_bans;
 pub(crate) mod maintenance;
 pub(crate) mod membership;
 pub(crate) mod naming;

@@ -98,18 +98,15 @@ impl ClusterStatus {
         let now_ms = self.node().clock_ms();
         renew_conditions(&mut healths, me.id, &overview, now_ms);
         let counted = dependable_members(&evidence, &healths);
-        let list = self
-            .context
-            .publisher
-            .newest()
-            .map(|newest| newest.held().list.version());
+        let newest = self.context.publisher.newest();
+        let recovered_from = self.node().read(pilothouse_domain::recovery::recovered_from);
         admin::StatusResponse {
             cluster_id: me
                 .cluster
                 .map(|(cluster, _)| cluster.to_bytes().to_vec())
                 .unwrap_or_default(),
             epoch: me.cluster.map_or(0, |(_, epoch)| epoch.get()),
-            list_index: list.map_or(0, |version| version.index),
+            list_index: newest.map_or(0, |newest| newest.held().list.version().index),
             leader: view.leader.map_or(0, ControllerId::get),
             term: raft.term,
             answered_by: me.id.map_or(0, ControllerId::get),
@@ -130,6 +127,8 @@ impl ClusterStatus {
             used_ids: self.node().read(used_ids),
             view: Some(view.wire),
             founding_obstacle: founding_obstacle(self.node()),
+            recovered_epoch: recovered_from.map_or(0, |(epoch, _)| epoch.get()),
+            recovered_index: recovered_from.map_or(0, |(_, index)| index),
         }
     }
 

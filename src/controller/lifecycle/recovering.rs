@@ -18,7 +18,7 @@ use crate::transport::dialer::Dialer;
 use pilothouse_domain::controller_list::Epoch;
 use pilothouse_domain::endpoint::{Endpoint, Scheme};
 use pilothouse_domain::feature::FeatureLevel;
-use pilothouse_domain::ids::{ControllerId, Incarnation, RecoveryId};
+use pilothouse_domain::ids::{ControllerId, Incarnation};
 use pilothouse_domain::membership::{Member, next_id};
 use pilothouse_domain::recovery::{NotRecoverable, Survivor, recovered_state, without_stale_grants};
 use pilothouse_domain::state::ClusterState;
@@ -43,7 +43,7 @@ pub enum RecoveryError {
     State(#[from] NotRecoverable),
     #[error(transparent)]
     Tls(#[from] CredentialsError),
-    #[error("{} is missing or belongs to no cluster: check the path, recover a controller that has data, or restore a snapshot", .0.display())]
+    #[error("{} is missing or belongs to no cluster: check the path, recover a controller that has data, or restore a snapshot, such as one in the home's folder `backups`", .0.display())]
     Blank(PathBuf),
     #[error("{} already belongs to controller {id}: restore into an empty data directory", path.display())]
     NotBlank { path: PathBuf, id: ControllerId },
@@ -220,7 +220,10 @@ pub async fn plan_recovery(config: &ControllerConfig, accepted: Accepted) -> Res
         .as_ref()
         .and_then(|applied| applied.membership.member(assignment.id))
         .cloned();
-    if let Some(backup) = backup.clone().filter(|_| known.is_none() && from.used_ids.contains(&assignment.id)) {
+    if let Some(backup) = backup
+        .clone()
+        .filter(|_| known.is_none() && from.used_ids.contains(&assignment.id))
+    {
         let id = assignment.id;
         return Err(RecoveryError::RemovedSince { backup, id });
     }
@@ -360,7 +363,7 @@ fn survivor(member: Member, before: Option<Incarnation>) -> Survivor {
         member,
         before,
         now_s: since_1970().as_secs(),
-        recovery: RecoveryId::from_u128(rand::random()),
+        random: rand::random(),
     }
 }
 

@@ -26,8 +26,8 @@ pub struct Survivor {
     /// The time of the recovery in seconds since 1970, which becomes its epoch. For the invitation of a restore, this is
     /// the result of [`epoch_for_restore`].
     pub now_s: u64,
-    /// Random id that distinguishes two recoveries of one epoch.
-    pub recovery: RecoveryId,
+    /// A random number, which distinguishes two recoveries of one epoch.
+    pub random: u64,
 }
 
 /// Why a state cannot be recovered.
@@ -59,7 +59,7 @@ pub fn recovered_state(state: ClusterState, survivor: Survivor) -> Result<Cluste
         member,
         before,
         now_s,
-        recovery,
+        random,
     } = survivor;
     let (Some(identity), Some(applied)) = (state.identity, state.applied) else {
         return Err(NotRecoverable::NotFounded);
@@ -87,7 +87,7 @@ pub fn recovered_state(state: ClusterState, survivor: Survivor) -> Result<Cluste
     state.identity = Some(ClusterIdentity {
         cluster: identity.cluster,
         epoch,
-        recovery: Some(recovery),
+        recovery: Some(recovery_id(identity.epoch, applied.index, random)),
     });
     // The announced builds and starts belong to the previous epoch.
     state.announcements.clear();
@@ -100,6 +100,26 @@ pub fn recovered_state(state: ClusterState, survivor: Survivor) -> Result<Cluste
         membership.previous_log_index = None;
     }
     Ok(state)
+}
+
+/// A recovery's id has 32 bits for the former epoch, this many for the last log index of that epoch, and as many random
+/// bits. So every controller knows which changes the recovery has lost, at any feature level.
+const ORIGIN_INDEX_BITS: u32 = 48;
+const ORIGIN_INDEX_MAX: u64 = (1 << ORIGIN_INDEX_BITS) - 1;
+
+fn recovery_id(former: Epoch, last_index: u64, random: u64) -> RecoveryId {
+    let origin = (u128::from(former.get()) << ORIGIN_INDEX_BITS) | u128::from(last_index.min(ORIGIN_INDEX_MAX));
+    RecoveryId::from_u128((origin << ORIGIN_INDEX_BITS) | u128::from(random & ORIGIN_INDEX_MAX))
+}
+
+/// The epoch and the last log index of the state from which this one was recovered or restored; `None` if it was not.
+/// Up to version 0.13 all bits of the id were random, and then almost never name an earlier position.
+pub fn recovered_from(state: &ClusterState) -> Option<(Epoch, u64)> {
+    let identity = state.identity?;
+    let origin = u128::from_be_bytes(identity.recovery?.to_bytes()) >> ORIGIN_INDEX_BITS;
+    let epoch = Epoch::new(u32::try_from(origin >> ORIGIN_INDEX_BITS).ok()?)?;
+    let index = u64::try_from(origin & u128::from(ORIGIN_INDEX_MAX)).ok()?;
+    (epoch < identity.epoch && index < state.applied_index()).then_some((epoch, index))
 }
 
 /// Turns the drain of each host into drains of its stored servers, as a removal does. The survivor itself must serve
@@ -215,12 +235,11 @@ mod tests {
     }
 
     fn survivor(n: u64, before: Option<u128>, now_s: u64) -> Survivor {
-        let recovery = RecoveryId::from_u128(9);
         Survivor {
             member: member(n, 77),
             before: before.map(Incarnation::from_u128),
             now_s,
-            recovery,
+            random: 9,
         }
     }
 
@@ -380,5 +399,17 @@ mod tests {
             recovered_state(ClusterState::default(), survivor(4, None, 0)),
             Err(NotRecoverable::NotFounded)
         );
+    }
+
+    #[test]
+    fn recovery_id_keeps_its_bits_and_says_where_the_recovery_began() {
+        assert_eq!(recovered_from(&state()), None);
+        let mut recovered = recovered_state(state(), survivor(2, Some(2), 100)).unwrap();
+        let id = recovered.identity.unwrap().recovery.unwrap();
+        assert_eq!(id.to_string(), "00000005-0000-0000-0028-000000000009");
+        assert_eq!(recovered_from(&recovered), Some((Epoch::new(5).unwrap(), 40)));
+        let random = RecoveryId::from_u128(0x0000_0005_9e37_79b9_7f4a_7c15_f39c_c060);
+        recovered.identity.as_mut().unwrap().recovery = Some(random);
+        assert_eq!(recovered_from(&recovered), None);
     }
 }

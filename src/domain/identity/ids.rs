@@ -256,7 +256,8 @@ random_id!(
     "boot id"
 );
 random_id!(
-    /// Identifies the recovery that began an epoch, because two recoveries in one second begin the same epoch.
+    /// Identifies the recovery that began an epoch, because two recoveries in one second begin the same epoch. It
+    /// also says [where the recovery began](crate::recovery::recovered_from).
     RecoveryId,
     "recovery id"
 );

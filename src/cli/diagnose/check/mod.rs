@@ -201,6 +201,7 @@ pub(crate) async fn of_cluster(reach: &Reach) -> Findings {
     cluster::addresses(&status, &members, &mut findings);
     second_cluster::look(&status, reach, client.security(), &mut findings).await;
     pilothouse_console::restoring::notes::note_epoch(&status, reach);
+    crate::cluster::lost_bans::warn(&status, reach, &mut findings);
     anchors::compare(&members, own.as_ref().map_or(&[], |own| own.trusted()), &mut findings);
     findings
 }

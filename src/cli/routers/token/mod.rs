@@ -24,6 +24,7 @@ use pilothouse_console::output::staleness;
 use pilothouse_console::output::text::json;
 use pilothouse_console::output::view::View;
 use pilothouse_console::reach::{request, resolve_destination};
+use pilothouse_console::restoring::notes::{self, Fact, RestoreNotes};
 use pilothouse_domain::clocks::FOLLOWED_MS_MAX;
 use pilothouse_domain::endpoint::Endpoint;
 use pilothouse_domain::text::time_span;
@@ -66,6 +67,7 @@ pub(crate) async fn dispatch(command: TokenCommand, console: Console) -> Result<
             if !revoked.existed {
                 return Err(Failure::new(format!("token {id} is unknown")).hint("`pilothouse token list` shows all"));
             }
+            notes::note_change(Fact::revocation(id), &reach, console).await;
             console.data(&match reach.output.output {
                 Output::Json => json(&serde_json::json!({ "revoked": id, "users": revoked.users })),
                 Output::Table if revoked.users.is_empty() && revoked.omits_forgotten => {
@@ -116,6 +118,10 @@ async fn restore(path: &Path, flags: &TokenCreate, console: Console) -> Result<E
     let text = text.map_err(|why| Failure::from(why).doing(format!("cannot read the token in {}", path.display())))?;
     let known: JoinToken = text.parse().map_err(|why| Failure::usage(format!("the token {why}")))?;
     let asked = request::from_flags(flags, Some(&known))?;
+    // The cluster may have been restored from a snapshot that is older than the revocation.
+    if notes::is_revoked(&RestoreNotes::of(&flags.reach).read().0, known.id) {
+        return Err(Failure::new(format!("you have revoked token {}", known.id)).hint("create a new token instead"));
+    }
     let made = ask_for_token(&asked, &flags.reach).await?;
     console.data(&match flags.reach.output.output {
         Output::Json => json(&serde_json::json!({
@@ -157,7 +163,7 @@ async fn create(flags: TokenCreate, console: Console) -> Result<ExitStatus, Fail
     if asked.uses == 0 {
         // This is the cluster's time, by which the router's new certificate will be dated.
         let created_s = made.expires_ms.saturating_sub(asked.ttl_ms) / 1_000;
-        pilothouse_console::restoring::notes::note_token(&asked.id, created_s, &reach, console).await;
+        notes::note_token(&asked.id, created_s, &reach, console).await;
     }
     let text = match reach.output.output {
         Output::Json => json(&serde_json::json!({

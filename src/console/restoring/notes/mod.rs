@@ -1,5 +1,5 @@
-//! Notes on the operator's machine what a later `cluster restore` must know, and its snapshot may not: the bans that
-//! this machine has made, and the epochs that it has seen.
+//! Notes on the operator's machine what a later restore or recovery must know, and its data may not: the bans and
+//! revocations that this machine has made, and the epochs that it has seen.
 //!
 //! The notes are lines of JSON, which are only appended, so several commands can write at once. A note that cannot be
 //! written never fails a command.
@@ -7,18 +7,18 @@
 mod note;
 
 use std::fs::OpenOptions;
-use std::io::{self, Write as _};
+use std::io::{self, Read as _, Write as _};
 use std::os::unix::fs::{FileExt as _, OpenOptionsExt as _};
 use std::path::{Path, PathBuf};
 
-pub use self::note::{Fact, Note, Position, carried_bans, epochs, owner_name, parse_owner};
+pub use self::note::{Fact, Note, Position, carried_bans, epochs, is_revoked, lost_bans, owner_name, parse_owner};
 use crate::flags::Reach;
 use crate::host::homes;
 use crate::output::console::Console;
 use crate::output::text::json_line;
 use crate::reach::{request, with_usual_file};
 use pilothouse_domain::controller_list::Epoch;
-use pilothouse_ops::host::files::{create_durably, inherit_owner, open_regular, sync_parent, text};
+use pilothouse_ops::host::files::{NewFile, create_durably, inherit_owner, open_regular, sync_parent, text};
 use pilothouse_proto::admin::StatusResponse;
 
 const FILE: &str = "restore-notes.jsonl";
@@ -64,6 +64,7 @@ impl RestoreNotes {
         if let Some(directory) = self.0.parent() {
             create_durably(directory)?;
         }
+        self.convert_to_utf8()?;
         let mut options = OpenOptions::new();
         let mut file = options.read(true).append(true).create(true).mode(0o600).open(&self.0)?;
         inherit_owner(&file, &self.0);
@@ -74,6 +75,19 @@ impl RestoreNotes {
         file.write_all(format!("{separator}{}", json_line(note)).as_bytes())?;
         file.sync_all()?;
         sync_parent(&self.0)
+    }
+
+    /// An editor may have saved the file as UTF-16, which a line in UTF-8 would damage.
+    fn convert_to_utf8(&self) -> io::Result<()> {
+        let mut bytes = Vec::new();
+        // The append creates a missing file, and reports any other problem.
+        _ = open_regular(&self.0).and_then(|mut file| file.read_to_end(&mut bytes));
+        let Some(text) = text::decode(&bytes).ok().filter(|text| text.as_bytes() != bytes) else {
+            return Ok(());
+        };
+        let new = NewFile::begin(&self.0, 0o600)?;
+        _ = new.keep_owner();
+        new.replace_with(text.as_bytes())
     }
 }
 
@@ -154,5 +168,21 @@ mod tests {
         let (read, problems) = notes.read();
         assert_eq!(read.len(), 4);
         assert_eq!(problems, ["line 1 is damaged"]);
+    }
+
+    #[test]
+    fn note_is_added_to_a_file_in_utf_16() {
+        let line = r#"{"cluster":"00000000-0000-0000-0000-000000000007","epoch":2,"index":9,"fact":"epoch"}"#;
+        let folder = tempfile::tempdir().unwrap();
+        let notes = RestoreNotes(folder.path().join(FILE));
+        let saved = format!("\u{feff}{line}\r\n");
+        std::fs::write(
+            notes.path(),
+            Vec::from_iter(saved.encode_utf16().flat_map(u16::to_le_bytes)),
+        )
+        .unwrap();
+        notes.append(&serde_json::from_str(line).unwrap()).unwrap();
+        let (read, problems) = notes.read();
+        assert_eq!((read.len(), problems.len()), (2, 0));
     }
 }

@@ -5,7 +5,7 @@ use std::collections::BTreeMap;
 use serde::{Deserialize, Serialize};
 
 use pilothouse_domain::controller_list::Epoch;
-use pilothouse_domain::ids::ClusterId;
+use pilothouse_domain::ids::{ClusterId, TokenId};
 use pilothouse_domain::principal::Role;
 use pilothouse_domain::recovery::CarriedBan;
 use pilothouse_domain::state::ClusterState;
@@ -21,7 +21,7 @@ pub struct Position {
 }
 
 impl Position {
-    pub(super) fn of(status: &StatusResponse) -> Option<Self> {
+    pub fn of(status: &StatusResponse) -> Option<Self> {
         // A follower may not have applied the change that was just made, but knows how far other members are.
         let applied = status.members.iter().map(|member| member.applied_index);
         Some(Self {
@@ -49,12 +49,13 @@ pub struct Note {
     pub fact: Fact,
 }
 
-/// An owner of certificates is written as `router/ID` or `admin/NAME`.
+/// An owner of certificates is written as `router/ID` or `admin/NAME`. A revoked token counts as a ban of `token/ID`.
 #[derive(Debug, Clone, Serialize, Deserialize)]
 #[serde(rename_all = "snake_case")]
 pub enum Fact {
     /// The cluster runs in this epoch, or an invitation would begin it.
     Epoch,
+    /// Without any owner, this says that the bans from before this epoch have been [carried](Fact::CARRIED) into it.
     Ban(Vec<String>),
     Unban(String),
     /// A router got a token at this time, in seconds since 1970, with which it may return despite its ban.
@@ -62,6 +63,30 @@ pub enum Fact {
         owner: String,
         at_s: u64,
     },
+}
+
+impl Note {
+    pub fn bans_an_owner(&self) -> bool {
+        matches!(&self.fact, Fact::Ban(owners) if owners.iter().any(|owner| parse_owner(owner).is_ok()))
+    }
+}
+
+impl Fact {
+    pub const CARRIED: Self = Self::Ban(Vec::new());
+
+    pub fn revocation(token: TokenId) -> Self {
+        Self::Ban(vec![token_name(token)])
+    }
+}
+
+fn token_name(token: TokenId) -> String {
+    format!("token/{token}")
+}
+
+pub fn is_revoked(notes: &[Note], token: TokenId) -> bool {
+    let name = token_name(token);
+    let mut facts = notes.iter().map(|note| &note.fact);
+    facts.any(|fact| matches!(fact, Fact::Ban(owners) if owners.contains(&name)))
 }
 
 pub fn parse_owner(text: &str) -> Result<Role, &'static str> {
@@ -111,6 +136,28 @@ pub fn carried_bans(notes: &[Note], snapshot: Position) -> Vec<CarriedBan> {
     carried
 }
 
+/// The noted bans that the cluster's last recovery has lost, unless they have been carried into its epoch.
+pub fn lost_bans(notes: &[Note], status: &StatusResponse) -> Vec<CarriedBan> {
+    let Some((now, epoch)) = Position::of(status).zip(Epoch::new(status.recovered_epoch)) else {
+        return Vec::new();
+    };
+    let mut of_this_epoch = notes
+        .iter()
+        .filter(|note| note.position.cluster == now.cluster && note.position.epoch == now.epoch);
+    if of_this_epoch.any(|note| matches!(&note.fact, Fact::Ban(owners) if owners.is_empty())) {
+        return Vec::new();
+    }
+    let first_lost = Position {
+        epoch,
+        index: status.recovered_index + 1,
+        ..now
+    };
+    // A ban of this epoch is in effect, or another operator has lifted it.
+    let mut relevant = notes.to_vec();
+    relevant.retain(|note| note.position.epoch < now.epoch || !matches!(note.fact, Fact::Ban(_)));
+    carried_bans(&relevant, first_lost)
+}
+
 #[cfg(test)]
 mod tests {
     use super::*;
@@ -155,5 +202,39 @@ mod tests {
             ("router/twice", None),
         ];
         assert_eq!(carried, expected.map(|(owner, before_s)| (owner.to_owned(), before_s)));
+    }
+
+    #[test]
+    fn recovery_loses_only_the_bans_after_its_last_entry_until_they_are_carried() {
+        let note = |epoch, index, fact| Note {
+            position: position(1, epoch, index),
+            fact,
+        };
+        let ban = |owner: &str| Fact::Ban(vec![owner.into()]);
+        let mut notes = vec![
+            note(1, 10, ban("admin/known")),
+            note(1, 11, ban("admin/lost")),
+            note(1, 12, ban("admin/lifted")),
+            note(1, 13, Fact::revocation(TokenId::from_u128(4))),
+            note(5, 11, Fact::Epoch),
+            note(5, 12, Fact::Unban("admin/lifted".into())),
+            note(5, 13, ban("admin/new")),
+        ];
+        let mut status = StatusResponse {
+            cluster_id: ClusterId::from_u128(1).to_bytes().into(),
+            epoch: 5,
+            ..StatusResponse::default()
+        };
+        assert_eq!(lost_bans(&notes, &status), [], "the origin is unknown");
+        status.recovered_epoch = 1;
+        status.recovered_index = 10;
+        let lost = Vec::from_iter(lost_bans(&notes, &status).iter().map(|ban| owner_name(&ban.owner)));
+        assert_eq!(lost, ["admin/lost"]);
+        notes.push(note(5, 14, Fact::CARRIED));
+        assert_eq!(lost_bans(&notes, &status), []);
+        assert_eq!(
+            [4, 5].map(|id| is_revoked(&notes, TokenId::from_u128(id))),
+            [true, false]
+        );
     }
 }

@@ -174,9 +174,9 @@ impl Carried {
             epoch: self.epoch,
             ..self.snapshot
         };
+        let fact = Fact::CARRIED;
+        _ = self.notes.append(&Note { position, fact });
         if asked.ban.is_empty() {
-            let fact = Fact::Epoch;
-            _ = self.notes.append(&Note { position, fact });
             return;
         }
         let fact = Fact::Ban(asked.ban.iter().map(owner_name).collect());
