@@ -43,6 +43,11 @@ impl Departures {
         self.sessions.insert(session.router.clone(), (now, session));
     }
 
+    /// Stops vouching for the time up to `now`.
+    pub(super) fn begin_anew(&mut self, now: Instant) {
+        self.complete_since = now;
+    }
+
     /// How far back the memory is complete: no router that left within this time is missing.
     pub(super) fn complete_for(&self) -> Duration {
         self.complete_since.elapsed()

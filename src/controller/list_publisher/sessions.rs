@@ -267,6 +267,11 @@ impl ListPublisher {
         (sessions.collect(), departures.complete_for())
     }
 
+    /// Notes that routers may be unable to connect now. So their silence up to now proves nothing, as after a restart.
+    pub(crate) fn note_outage(&self) {
+        self.occupancy.lock().departures.begin_anew(Instant::now());
+    }
+
     /// The router ids that two hosts use at the same time.
     pub(crate) fn twins(&self) -> Vec<RouterId> {
         self.occupancy.lock().twins.found(Instant::now())

@@ -95,6 +95,7 @@ impl CheckInput {
         let mut room = disk::Room::default();
         let mut limits = limits::NearLimits::default();
         let mut fleet = routers::FleetWatch::resuming(&self.reported);
+        let mut outage = routers::Outage::default();
         let mut way_back = way_back::WayBack::default();
         let mut slow_links = links::SlowLinks::default();
         let mut commits = commits::Commits::default();
@@ -105,6 +106,9 @@ impl CheckInput {
         loop {
             rounds.tick().await;
             let now = began.elapsed();
+            if outage.look(node.live_leader().is_some(), now) {
+                publisher.note_outage();
+            }
             let mut found = self.findings();
             found.extend(room.look(node));
             found.extend(slow_links.look(node, now));
