@@ -271,6 +271,10 @@ pub enum AdminError {
     /// A change could take a working service down.
     #[error("this could take the service {service} down: {reason}")]
     ServiceAtRisk { service: String, reason: String },
+    #[error(
+        "no new list is made, because most routers hold a newer one, as after a rollback of the controllers' disks"
+    )]
+    RolledBack,
     /// Like [`Self::NoLeader`], from a controller whose log was deleted or replaced.
     #[error("controller {controller} has lost its data, and knows no leader")]
     StorageLost { controller: ControllerId },

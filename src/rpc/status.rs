@@ -288,6 +288,10 @@ const REPAIR_LINK: &str = "first open the peer port between their hosts, and wai
                            reports link_down";
 const STRANDS: &str = "repair that first: `pilothouse routers show ID --live` shows the cause; to continue anyway, add --accept-risk \
      strand-routers";
+/// The hint of [`AdminError::RolledBack`].
+pub const ROLLED_BACK: &str = "changes of services are stored, and held back; repeat all that `pilothouse router list` \
+    on a router's host shows, and add --accept-risk strand-routers only to the last; see `pilothouse help recovery`";
+const FIT_VOTERS: &str = "see `pilothouse cluster status` for voters that are up and caught up";
 const AT_RISK: &str = "see `pilothouse cluster services`; to do it anyway, add `--accept-risk strand-routers`";
 const NOT_WORKING: &str = "see `pilothouse cluster services`: make another server work, or switch the primary \
                            over, and repeat the command; to continue anyway, add --accept-risk strand-routers";
@@ -346,6 +350,7 @@ impl From<AdminError> for Status {
             AdminError::NoWorkingAddress { .. } => (FailedPrecondition, NO_WORKING_ADDRESS, NOT_WORKING),
             AdminError::InvalidDefinition { hint, .. } => (FailedPrecondition, "invalid_definition", *hint),
             AdminError::ServiceAtRisk { .. } => (FailedPrecondition, "service_at_risk", AT_RISK),
+            AdminError::RolledBack => (FailedPrecondition, "rolled_back", ROLLED_BACK),
             AdminError::ReachUnknown { .. } => (FailedPrecondition, REACH_UNKNOWN, REPEAT_OR_ACCEPT),
             AdminError::NotAsked { .. } => (Unavailable, "not_asked", "`pilothouse check` shows why"),
             AdminError::StorageLost { .. } => (Unavailable, NO_LEADER, SAVE_FIRST),
@@ -363,11 +368,7 @@ impl From<AdminError> for Status {
                 LEADER_TOO_OLD,
                 "upgrade it first; until then its version sets the feature level",
             ),
-            AdminError::TransferFailed { .. } => (
-                FailedPrecondition,
-                "transfer_failed",
-                "see `pilothouse cluster status` for voters that are up and caught up",
-            ),
+            AdminError::TransferFailed { .. } => (FailedPrecondition, "transfer_failed", FIT_VOTERS),
         };
         refusal(code, reason, error.to_string(), hint)
     }

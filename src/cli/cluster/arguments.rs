@@ -311,7 +311,7 @@ pub struct DefinitionFlags {
     /// Try the change, and store nothing
     #[arg(long)]
     pub(crate) dry_run: bool,
-    /// Continue although a working service may go down
+    /// Continue although a working service may go down, or routers may lose a newer list
     #[arg(long, value_name = "RISK", value_parser = [STRAND_ROUTERS])]
     pub(crate) accept_risk: Option<String>,
     #[command(flatten)]

@@ -151,6 +151,9 @@ async fn run_placement_rounds(
         };
         let definitions = node.read(|state| state.definitions.clone());
         let answers = ask_members(context).await;
+        if answers.values().flatten().any(|answer| answer.routers_ahead > 0) {
+            changes.rollback.look(context).await;
+        }
         let overview = overview_of(context, &answers);
         primaries::store_missing(changes, &definitions, &overview).await;
         // This raises and ends the conditions of the services. `true` says that this controller is in charge of them.

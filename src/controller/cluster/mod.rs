@@ -29,6 +29,7 @@ mod drained_use;
 pub(crate) mod draining;
 pub(crate) mod endorsing;
 pub(crate) mod following;
+pub(crate) mod holders;
 pub(crate) mod host_guard;
 pub(crate) mod leader;
 pub(crate) mod maintenance;

@@ -18,7 +18,7 @@ use crate::admin::backup;
 use crate::admin::backup::Snapshots;
 use crate::admin::cluster_status::ClusterStatus;
 use crate::admin::fleet::FleetCounter;
-use crate::admin::membership::{MembershipChanges, Turns, invited};
+use crate::admin::membership::{MembershipChanges, RollbackGuard, Turns, invited};
 use crate::admin::placement;
 use crate::admin::registry;
 use crate::admin::service::AdminService;
@@ -113,6 +113,7 @@ pub(crate) struct Controller {
     rate_limits: Arc<RateLimits>,
     /// Held while the membership or the feature level changes.
     turns: Turns,
+    rollback: RollbackGuard,
 }
 
 impl Foundation {
@@ -204,6 +205,7 @@ impl Controller {
             audit,
             rate_limits,
             turns,
+            rollback: RollbackGuard::default(),
             context,
             traces,
         };
@@ -340,6 +342,7 @@ impl Controller {
             endorsing: self.endorsing.clone(),
             audit: self.audit.clone(),
             turns: self.turns.clone(),
+            rollback: self.rollback.clone(),
             tasks: self.tasks.clone(),
         }
     }

@@ -202,13 +202,14 @@ impl ListPublisher {
 
     /// How many routers with a session here hold the list of this index, or a newer one.
     pub fn holders(&self, index: u64) -> u64 {
-        let Some(epoch) = self.newest().map(|newest| newest.held().list.version().epoch) else {
+        let Some(own) = self.newest().map(|newest| newest.held().held_version()) else {
             return 0;
         };
-        let holds = |version: ListVersion| version >= ListVersion { epoch, index };
+        let wanted = ListVersion { index, ..own.version };
         self.sessions()
             .iter()
-            .filter(|live| live.held().is_some_and(|held| holds(held.version)))
+            .filter_map(|live| live.held())
+            .filter(|held| held.cluster == own.cluster && held.version >= wanted)
             .count() as u64
     }
 

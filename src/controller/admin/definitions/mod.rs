@@ -38,6 +38,8 @@ use pilothouse_rpc::errors::AdminError;
 /// Longest wait for the controllers to tell their routers whether a service has a primary.
 const ANNOUNCEMENT_TIMEOUT: Duration = Duration::from_secs(2);
 const ANNOUNCEMENT_POLL_INTERVAL: Duration = Duration::from_millis(100);
+const OVERWRITES: &str = "most routers hold a newer list than the cluster, and may now get all services as \
+    `pilothouse cluster services show` prints them; if they keep their list, recover the cluster";
 
 /// The definitions as this controller has them.
 pub(crate) fn read(state: &ClusterState) -> Result<DefineServiceResponse, AdminError> {
@@ -94,6 +96,9 @@ pub(crate) async fn serve(changes: &MembershipChanges, request: Request) -> Resu
     review.run(&mut response).await?;
     // A dry run ends here.
     let Some(turn) = turn else { return Ok(response) };
+    if request.accepts_risk && changes.rollback.accept(&changes.context).await {
+        response.warnings.push(OVERWRITES.to_owned());
+    }
     if response.changed {
         // Another controller may have led during the review.
         changes.leader.confirm().await?;

@@ -11,6 +11,7 @@ mod new_addresses;
 mod newcomer;
 mod progress;
 mod promotion;
+mod rollback;
 pub(crate) mod services;
 mod steps;
 mod turns;
@@ -24,6 +25,7 @@ use tokio::time::Instant;
 use tracing::{Instrument as _, Span};
 
 pub(crate) use self::progress::pass_on;
+pub(crate) use self::rollback::RollbackGuard;
 pub(crate) use self::turns::{Turn, Turns};
 
 use self::catching_up::added_but_behind;
@@ -57,6 +59,7 @@ pub(crate) struct MembershipChanges {
     pub(crate) endorsing: Arc<ListSigner>,
     pub(crate) audit: Audit,
     pub(crate) turns: Turns,
+    pub(crate) rollback: RollbackGuard,
     pub(crate) tasks: Tasks,
 }
 

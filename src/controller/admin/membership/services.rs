@@ -35,6 +35,7 @@ use pilothouse_proto::admin::RetireServiceResponse;
 use pilothouse_proto::relay::SessionsResponse;
 use pilothouse_rpc::convert::services::from_wire;
 use pilothouse_rpc::errors::AdminError;
+use pilothouse_rpc::status::ROLLED_BACK;
 
 /// The rate at which one member's services may change. Each change is a new list for all routers, which a lying member
 /// must not cause at will.
@@ -118,6 +119,7 @@ impl ServiceCopier {
                 Err(AdminError::Refused(why @ Refusal::RefusedList(_))) => {
                     problem = Some((why.to_string(), TOO_LARGE));
                 }
+                Err(why @ AdminError::RolledBack) => problem = Some((why.to_string(), ROLLED_BACK)),
                 Err(error) => tracing::debug!(%error, "cannot change the services yet"),
             }
         }

@@ -8,7 +8,7 @@ use std::time::Duration;
 use tokio::time::Instant;
 
 use super::progress::{describe, failed};
-use super::{MembershipChange, new_addresses};
+use super::{MembershipChange, MembershipChanges, new_addresses};
 use crate::cluster::leader::LIVE_WITHIN;
 use crate::cluster::maintenance::membership;
 use crate::transport::peers;
@@ -31,6 +31,12 @@ const BOTH_MUST_SIGN: &str = "both voters must sign this change, and one does no
 impl MembershipChange<'_> {
     /// Runs the steps of a plan. If the first step hands leadership over, returns the new leader, which does the rest.
     pub(super) async fn run_steps(&self, plan: Plan) -> Result<Option<ControllerId>, AdminError> {
+        let MembershipChanges { rollback, context, .. } = self.changes;
+        if self.may_strand {
+            rollback.accept(context).await;
+        } else if !plan.steps.is_empty() {
+            rollback.check(context).await?;
+        }
         // This is the log position of the last membership entry. A step that writes fails if there is a newer one. Each
         // step returns the position for the next step.
         let mut precondition = plan.precondition;

@@ -3,13 +3,10 @@
 
 use std::time::Duration;
 
-use crate::cluster::leader::LIVE_WITHIN;
-use crate::cluster::member_reports::GATHER_WITHIN;
+use crate::cluster::holders::count_holders;
 use crate::list_publisher::ListPublisher;
-use crate::transport::peers;
 use pilothouse_domain::controller_list::ListVersion;
 use pilothouse_ops::events::{Event, Events};
-use pilothouse_ops::join_all;
 use pilothouse_raft::Node;
 
 /// Routers that have not acknowledged a list by then are reported as behind. Most do so within a second.
@@ -72,36 +69,4 @@ impl LastPublication {
             }
         }
     }
-}
-
-/// How far a list has spread among the sessions of the controllers that respond.
-struct HolderCount {
-    sessions: u64,
-    /// The sessions in which the router holds that list or a newer one.
-    holders: u64,
-    /// Whether every member has responded. A controller that is silent for a moment still has its sessions, which the
-    /// two numbers then lack.
-    is_complete: bool,
-}
-
-async fn count_holders(node: &Node, publisher: &ListPublisher, index: u64) -> HolderCount {
-    let raft = node.status();
-    let others = raft.live(LIVE_WITHIN).filter(|id| Some(*id) != raft.id);
-    let answers = join_all(others.map(|id| peers::holders(node, id, index, GATHER_WITHIN))).await;
-    let members = node.read(|state| {
-        state
-            .membership
-            .as_ref()
-            .map_or(0, |known| known.membership.members().count())
-    });
-    let mut count = HolderCount {
-        sessions: publisher.session_count() as u64,
-        holders: publisher.holders(index),
-        is_complete: answers.iter().flatten().count() + 1 >= members,
-    };
-    for (sessions, holders) in answers.into_iter().flatten() {
-        count.sessions += sessions;
-        count.holders += holders;
-    }
-    count
 }

@@ -16,7 +16,7 @@ events! {
     }
 
     /// The list does not follow `[services]` of the controllers: a service would lose its last address, or the feature
-    /// level is below 7. Ends when it does.
+    /// level is below 7. Or it follows no change, because most routers hold a newer list. Ends when it does.
     ServicesHeldBack = 59 { message: String, hint: &'static str } => {
         reporter: Cluster,
         nature: Lasting,
