@@ -185,3 +185,22 @@ def test_router_gets_its_id_back(network, binary, copy_runs_s):
     until("the new list", lambda: report("routers", "convergence")["current"] == 1 and sessions())
     assert original.poll() is None
     print(f"back after {back_after_s:.0f} s")
+
+
+def test_copy_of_a_sole_voter_leaves_the_learner_alone(network):
+    fleet = Fleet(network, [1])
+    fleet.invite(2)
+    fleet.await_member(2)
+    copy_disk(fleet.processes[1], fleet.home(1))
+    copy = start_copy(network, fleet.processes[1], fleet.home(1))
+    log = pathlib.Path("copy.log")
+    until("the copy finds its original", lambda: f"original=https://{host(1)}:7001" in log.read_text())
+    # The copy does not take over when its original restarts.
+    fleet.stop(1)
+    time.sleep(3)
+    fleet.start(1)
+    fleet.await_voters(1)
+    done("cluster", "services", "set", "later", f"{host(5)}:80")
+    copy.kill()
+    until("the learner follows", lambda: [member["lag_entries"] for member in report("cluster", "status")["members"]] == [0, 0])
+    assert "member_went_back" not in fleet.log(2)
