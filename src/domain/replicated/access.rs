@@ -237,7 +237,7 @@ pub enum Denial {
     #[error("this controller is not a member of the cluster yet")]
     NotAMember,
     /// The certificate is only good for its own renewal.
-    #[error("this certificate has expired, or its CA was replaced")]
+    #[error("this certificate has expired or is not valid yet, or its CA was replaced")]
     Lapsed,
 }
 

@@ -64,8 +64,11 @@ impl CredentialStore {
         let store = self.with_credentials(Credentials::load_unsaved(self.files(), chain)?);
         let new = store.current();
         let present = self.current();
-        // The new certificate must expire later than the present one, or come from a newer issuer.
-        if new.leaf().not_after <= present.leaf().not_after && new.issuer_s() <= present.issuer_s() {
+        let ends_later = new.leaf().not_after > present.leaf().not_after;
+        let has_newer_issuer = new.issuer_s() > present.issuer_s();
+        // The present certificate is then from a time at which the controllers' clocks were ahead.
+        let begins_in_time = (new.leaf().not_before..present.leaf().not_before).contains(&self.clock_s());
+        if !(ends_later || has_newer_issuer || begins_in_time) {
             return Err(RenewalError::NoLonger);
         }
         Ok(StagedCertificate {

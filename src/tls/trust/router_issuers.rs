@@ -1,7 +1,8 @@
 //! Tells a router's valid certificate from a lapsed one, without verifying it.
 //!
-//! A *former* issuer of routers is one that was replaced. A router's certificate has *lapsed* if it has expired or
-//! comes from a former issuer. It is then good for nothing but its own renewal.
+//! A *former* issuer of routers is one that was replaced. A router's certificate has *lapsed* if it has expired, comes
+//! from a former issuer, or is not valid yet because a controller's clock was ahead. It is then good for nothing but its
+//! own renewal.
 //!
 //! A controller asks this module twice. During the handshake, the verifier makes an exception only for a certificate
 //! that this module calls lapsed. Afterwards, `Security::accept_router` asks who the caller is. Both use `identify`, so
@@ -85,7 +86,7 @@ impl RouterIssuers {
         let key_sha256 = Sha256::digest(x509.public_key().raw);
         let not_after_s = leaf.not_after.try_into().ok()?;
         let certificate = RouterCertificate::new(key_sha256.into(), made_s, not_after_s, issuer_s);
-        if is_former || not_after_s < now_s {
+        if is_former || !(leaf.not_before..=leaf.not_after).contains(&now_s.cast_signed()) {
             let lapsed = Lapsed::new(router.clone(), certificate, is_former);
             return Some((Caller::Lapsed(lapsed.into()), None));
         }

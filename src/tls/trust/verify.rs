@@ -218,7 +218,7 @@ impl TrustAnchors {
         verified.map_err(|reason| untrusted(principal, reason, leaf, verifier))
     }
 
-    /// Whether this is a router's lapsed certificate that would have been accepted before it lapsed.
+    /// Whether this is a router's lapsed certificate that would be accepted if it had not lapsed.
     fn has_lapsed(&self, leaf: &CertificateDer<'_>, intermediates: &[CertificateDer<'_>], now: UnixTime) -> bool {
         let Some(lapsed) = self.router_issuers.lapsed(leaf, now.as_secs()) else {
             return false;
@@ -231,11 +231,12 @@ impl TrustAnchors {
         } else {
             &self.routers
         };
-        // An expired certificate is verified for its last valid second, so its expiry alone does not fail it.
-        let last_valid = now.min(unix_time(lapsed.certificate.not_after_s.cast_signed()));
+        let Ok(read) = read_leaf(leaf) else { return false };
+        // The certificate is verified for its nearest valid second, so the time alone does not fail it.
+        let nearest_valid = now.min(unix_time(read.not_after)).max(unix_time(read.not_before));
         verifier
             .as_ref()
-            .is_some_and(|verifier| verifier.verify_client_cert(leaf, intermediates, last_valid).is_ok())
+            .is_some_and(|verifier| verifier.verify_client_cert(leaf, intermediates, nearest_valid).is_ok())
     }
 
     /// Whether the key of `leaf` made this signature. The caller has verified the leaf.

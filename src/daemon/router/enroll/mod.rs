@@ -140,7 +140,7 @@ async fn write_files(
             token = used;
             seeds
         }
-        Enrolment::Complete if asked.again || certificate_expiry(&identity::certificate(&places.tls_dir))? <= now() => {
+        Enrolment::Complete if asked.again || !validity(&identity::certificate(&places.tls_dir))?.contains(&now()) => {
             let seeded = with_seeds(&token, &asked.seeds);
             let enrolled = again::replace(&seeded, &places.tls_dir, asked.again, within, console).await?;
             first_cluster.save(enrolled.cluster, console);
@@ -240,7 +240,7 @@ async fn keep_or_replace_certificate(asked: &RouterEnroll, console: Console) -> 
     {
         return Err(taken_directory(asked, &tls_dir, taken, id));
     }
-    let until = certificate_expiry(&path)?;
+    let until = validity(&path)?.end;
     if until > now() {
         let until = instant(until);
         console.note(&format!(
@@ -392,11 +392,11 @@ fn text(file: &RouterFile, more: &str) -> String {
     )
 }
 
-/// The time at which the certificate in this file expires.
-fn certificate_expiry(certificate: &Path) -> Result<time::OffsetDateTime, Failure> {
+/// The period in which the certificate in this file is valid.
+fn validity(certificate: &Path) -> Result<std::ops::Range<time::OffsetDateTime>, Failure> {
     let text = read_certificates(certificate).map_err(Failure::of)?;
     let leaf = describe(&text).map_err(Failure::of)?.into_iter().next();
-    leaf.map(|leaf| leaf.not_after)
+    leaf.map(|leaf| leaf.not_before..leaf.not_after)
         .ok_or_else(|| Failure::new(format!("{} is empty", certificate.display())))
 }
 

@@ -4,8 +4,8 @@ use std::path::PathBuf;
 
 use serde::Serialize;
 
-use super::certificate_expiry;
 use super::locations::RouterPaths;
+use super::validity;
 use pilothouse_console::flags::Output;
 use pilothouse_console::output::console::Console;
 use pilothouse_console::output::failure::Failure;
@@ -43,7 +43,7 @@ pub(super) fn report(
     let enrolled = EnrolmentReport {
         router: token.router.to_string(),
         identity: principal.to_string(),
-        until: instant(certificate_expiry(&identity::certificate(&places.tls_dir))?),
+        until: instant(validity(&identity::certificate(&places.tls_dir))?.end),
         list_version: held.version_text,
         controllers: held.controllers.iter().map(|id| id.get()).collect(),
         tls_dir: places.tls_dir,

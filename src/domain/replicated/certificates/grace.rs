@@ -8,6 +8,7 @@
 
 use super::Lapsed;
 use crate::identity::principal::Role;
+use crate::limits::renewal::clocks_differ;
 use crate::replicated::state::{ClusterState, RouterRecord};
 
 /// Operators are warned this long before a disconnected router loses the ability to return. The warning lasts for at
@@ -120,6 +121,8 @@ impl GracePolicy {
         let is_trusted = known.issuer_s == 0 || self.issuers.contains(&known.issuer_s);
         let warned_s = WARNED_BEFORE_S.min(until_s.saturating_sub(known.made_s) / 6);
         let is_renewable = grace_s > 0 && self.former_issuers.contains(&known.issuer_s);
+        let is_premature =
+            known.made_s > self.now_s && clocks_differ(known.made_s.cast_signed(), self.now_s.cast_signed());
         let standing = if !is_trusted && !is_renewable {
             CertificateStanding::Untrusted
         } else if is_connected && is_trusted {
@@ -129,7 +132,7 @@ impl GracePolicy {
             CertificateStanding::Expired
         } else if self.now_s > until_s - warned_s {
             CertificateStanding::Expiring
-        } else if self.now_s > known.not_after_s || !is_trusted {
+        } else if self.now_s > known.not_after_s || !is_trusted || (is_premature && grace_s > 0) {
             CertificateStanding::Renewable
         } else {
             CertificateStanding::Valid
