@@ -40,7 +40,13 @@ pub(super) fn remember(before: &Kinds, scope: &Scope, with_primary: &[ServiceNam
     for name in with_primary {
         kinds.insert(name.clone(), ServiceKind::Primary);
     }
-    kinds.extend(scope.defined.clone());
+    for (name, kind) in &scope.defined {
+        // After a crash, a controller passes through the definition from before a primary as it replays its log.
+        let may_be_replayed = scope.may_be_outdated && before.get(name) == Some(&ServiceKind::Primary);
+        if *kind == ServiceKind::Primary || !may_be_replayed {
+            kinds.insert(name.clone(), *kind);
+        }
+    }
     kinds.retain(|name, _| scope.services.contains_key(name) || before.contains_key(name));
     kinds.retain(|name, _| !scope.retired.contains(name));
     kinds

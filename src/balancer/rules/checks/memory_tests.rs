@@ -105,6 +105,22 @@ fn only_a_definition_or_a_retirement_ends_the_primary_of_a_file() {
 }
 
 #[test]
+fn replayed_definition_ends_no_primary() {
+    for (newest, expected) in [(ServiceKind::Primary, Some(1)), (ServiceKind::Plain, None)] {
+        let mut controller = Controller::new();
+        controller.run(2, "rpr");
+        controller.policy = None;
+        controller.restart();
+        controller.scope.may_be_outdated = true;
+        controller.scope.defined.insert(name(), ServiceKind::Plain);
+        assert_eq!(controller.run(2, "ppp"), Some(1));
+        controller.scope.may_be_outdated = false;
+        controller.scope.defined.insert(name(), newest);
+        assert_eq!(controller.run(2, "ppp"), expected);
+    }
+}
+
+#[test]
 fn a_controller_takes_the_kind_that_most_controllers_remember() {
     use ServiceKind::{Plain, Primary};
     for (remembered, expected) in [

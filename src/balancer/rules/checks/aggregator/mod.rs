@@ -43,7 +43,7 @@ pub struct Scope {
     pub with_stored_check: BTreeSet<ServiceName>,
     /// The servers of each service that become the primary only when the regular servers cannot.
     pub backups: BTreeMap<ServiceName, BTreeSet<Address>>,
-    /// This controller may have missed a drain or a change of the backups, because it does not follow a leader's log.
+    /// This controller may have missed a change of the definitions, because it does not follow a leader's log.
     pub may_be_outdated: bool,
     /// How many registered routers are not among the [`CheckAggregator::ballots`].
     pub absent_routers: usize,
