@@ -106,7 +106,7 @@ def playbook_takes_a_broken_file_back(site):
     good = site.router.run("cat /etc/pilothouse/fleet.toml")
     site.write_fleet_file("no address")
     with traffic():
-        assert "fleet.toml:" in site.play("--limit", "routers", succeeds=False)
+        assert "fleet.toml.new:" in site.play("--limit", "routers", succeeds=False)
     assert site.router.run("cat /etc/pilothouse/fleet.toml") == good
     site.write_fleet_file(f"0.0.0.0:{PORT}")
 
