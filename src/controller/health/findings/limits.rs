@@ -17,6 +17,8 @@ use pilothouse_raft::PINNED_BYTES_MAX;
 
 /// A backup is overdue after this many intervals.
 const BACKUPS_MISSED: u32 = 2;
+/// A controller that was off for days has this long after its start to make up for the backups that it has missed.
+const FIRST_BACKUP_WITHIN: Duration = Duration::from_secs(60);
 /// Most bytes that the files of the log should have beyond its entries. sled stops collecting garbage after one error,
 /// and reports that to no caller. The limit is twice the largest log, because sled keeps a log's space for a while
 /// after a purge.
@@ -126,9 +128,26 @@ impl NearLimits {
     }
 }
 
-pub(super) fn overdue_backup(age: Duration, every: Duration) -> Option<Event> {
-    (age > every * BACKUPS_MISSED).then_some(Event::BackupOld {
+/// `uptime` is the time since the start of this controller.
+pub(super) fn overdue_backup(age: Duration, every: Duration, uptime: Duration) -> Option<Event> {
+    let has_had_time = uptime >= FIRST_BACKUP_WITHIN.min(every);
+    (has_had_time && age > every * BACKUPS_MISSED).then_some(Event::BackupOld {
         age_s: age.as_secs(),
         every_s: every.as_secs(),
     })
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn backup_is_not_overdue_right_after_a_start() {
+        let day = Duration::from_secs(86_400);
+        let is_overdue = |days, uptime_s| overdue_backup(day * days, day, Duration::from_secs(uptime_s)).is_some();
+        assert_eq!(
+            [is_overdue(3, 59), is_overdue(3, 60), is_overdue(1, 60)],
+            [false, true, false]
+        );
+    }
 }

@@ -131,6 +131,7 @@ impl CheckInput {
                 found.extend(limits::overdue_backup(
                     self.metrics.backup_age().unwrap_or(now),
                     backup.every,
+                    now,
                 ));
             }
             if let Some(registered) = self.arrivals.take() {
