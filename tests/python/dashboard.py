@@ -107,7 +107,9 @@ def use_services(servers, browser):
     browser.looks("dark", 375, None)
     for server in servers:
         server.is_ready = True
-    browser.shows("#verdict", "No problems")
+    browser.shows("#summaries", "api works on 3 servers")
+    browser.shows("#verdict", "1 problem needs attention")
+    browser.shows("#problems", "the registration is missing")
 
 
 def use(cluster, servers, browser):
