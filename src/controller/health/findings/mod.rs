@@ -36,11 +36,17 @@ use super::epochs::OtherEpochs;
 use crate::cluster::context::ControllerContext;
 use crate::metrics::Metrics;
 use crate::transport::listeners::backlog_shortage;
+use pilothouse_domain::debounce::{Debounce, DebounceDelays};
 use pilothouse_domain::disk_space::{ACCEPTED_FROM_BYTES, Shortage};
 use pilothouse_ops::events::{Event, EventRecord, Events, Kind, Subject};
 use pilothouse_ops::host::descriptors;
 
 const CHECK_EVERY: Duration = Duration::from_secs(1);
+/// A controller that has no leader for longer than elections take is probably cut off from routers too.
+const OUTAGE: DebounceDelays = DebounceDelays {
+    begins_after: Duration::from_secs(15),
+    ends_after: Duration::ZERO,
+};
 
 /// How long a condition must last before it is reported. Tests use shorter times.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -95,7 +101,7 @@ impl CheckInput {
         let mut room = disk::Room::default();
         let mut limits = limits::NearLimits::default();
         let mut fleet = routers::FleetWatch::resuming(&self.reported);
-        let mut outage = routers::Outage::default();
+        let mut outage = Debounce::default();
         let mut way_back = way_back::WayBack::default();
         let mut slow_links = links::SlowLinks::default();
         let mut commits = commits::Commits::default();
@@ -106,7 +112,7 @@ impl CheckInput {
         loop {
             rounds.tick().await;
             let now = began.elapsed();
-            if outage.look(node.live_leader().is_some(), now) {
+            if outage.look(node.live_leader().is_none(), now, OUTAGE) {
                 publisher.note_outage();
             }
             let mut found = self.findings();

@@ -32,8 +32,6 @@ use pilothouse_raft::Node;
 
 /// How many searches run within the time after which a router counts as lost.
 const CHECKS_PER_PATIENCE: u32 = 3;
-/// A controller without a leader for this long has an outage. Elections are shorter.
-const OUTAGE_AFTER: Duration = Duration::from_secs(15);
 
 /// The first new router that registered since the last check, and the number of others. The registrar adds them on the
 /// leader. Clones share them.
@@ -53,18 +51,6 @@ impl Arrivals {
             router: router.to_string(),
             others,
         })
-    }
-}
-
-/// Since when this controller has been without a leader. Its network is then probably down for routers too.
-#[derive(Debug, Default)]
-pub(super) struct Outage(Option<Duration>);
-
-impl Outage {
-    /// Returns whether there is an outage now.
-    pub(super) fn look(&mut self, has_leader: bool, now: Duration) -> bool {
-        self.0 = if has_leader { None } else { self.0.or(Some(now)) };
-        self.0.is_some_and(|since| now >= since + OUTAGE_AFTER)
     }
 }
 
@@ -244,25 +230,4 @@ async fn capacity(context: &ControllerContext) -> Option<Event> {
         .map(|answer| (answer.capacity > 0).then_some((answer.count, answer.capacity)));
     let (sessions, capacity) = lacking_capacity(&known.collect::<Option<Vec<_>>>()?)?;
     Some(Event::CapacityShort { sessions, capacity })
-}
-
-#[cfg(test)]
-mod tests {
-    use super::*;
-
-    #[test]
-    fn elections_are_no_outage_however_often_they_come() {
-        let mut outage = Outage::default();
-        let rounds = [
-            (0, false),
-            (14, false),
-            (15, true),
-            (16, false),
-            (30, false),
-            (31, false),
-            (32, true),
-        ];
-        let found = rounds.map(|(second, has_leader)| outage.look(has_leader, Duration::from_secs(second)));
-        assert_eq!(found, [false, false, false, false, false, true, false]);
-    }
 }
