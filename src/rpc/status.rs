@@ -289,8 +289,8 @@ const REPAIR_LINK: &str = "first open the peer port between their hosts, and wai
 const STRANDS: &str = "repair that first: `pilothouse routers show ID --live` shows the cause; to continue anyway, add --accept-risk \
      strand-routers";
 /// The hint of [`AdminError::RolledBack`].
-pub const ROLLED_BACK: &str = "changes of services are stored, and held back; repeat all that `pilothouse router list` \
-    on a router's host shows, and add --accept-risk strand-routers only to the last; see `pilothouse help recovery`";
+pub const ROLLED_BACK: &str = "`cluster services set` still stores its change; set each service as `pilothouse router list` \
+    on a router's host shows it, and add --accept-risk strand-routers only to the last; see `pilothouse help recovery`";
 const FIT_VOTERS: &str = "see `pilothouse cluster status` for voters that are up and caught up";
 const AT_RISK: &str = "see `pilothouse cluster services`; to do it anyway, add `--accept-risk strand-routers`";
 const NOT_WORKING: &str = "see `pilothouse cluster services`: make another server work, or switch the primary \
